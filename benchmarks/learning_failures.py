@@ -14,7 +14,7 @@ from agent.features.learning.logic.evidence import Evidence, case_of
 from agent.features.learning.logic.failure_decision import add_counts, compare_on_failures, inherit
 from agent.features.learning.logic.failures import Reading
 from agent.features.learning.logic.learning_messages import Candidate
-from agent.features.learning.workers.alarm_regression import KeptAlarms
+from agent.features.learning.workers.alarm_regression import AlarmRegressionCheck
 from agent.logic.serving.model_answers import Result
 from agent.wire.internal.collected_data import CollectionTerms
 from agent.wire.membership_records import Comparison
@@ -160,7 +160,7 @@ def keeps_alarms(served: Version, candidate: Version, random: Random) -> bool:
     collector = SimpleNamespace(
         revision=0, normal_class=OK, classes=CLASSES, terms=CollectionTerms("d", "m"), weigh_labelled=lambda: samples
     )
-    check = KeptAlarms(Candidate("m", "2", "1", "", is_from_job=True), collector, SimpleNamespace(ask=ask))
+    check = AlarmRegressionCheck(Candidate("m", "2", "1", "", is_from_job=True), collector, SimpleNamespace(ask=ask))
     asyncio.run(check.run())
     return not check.lost
 

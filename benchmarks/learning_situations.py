@@ -12,7 +12,7 @@ from report import Row, row
 
 from agent.features.learning.logic.class_veto import ROWS_ENOUGH
 from agent.features.learning.logic.decision import FEEDBACK_MIN, PICKS_MAX, decide
-from agent.features.learning.logic.disagreements import Picks, gain
+from agent.features.learning.logic.disagreements import LabelPriorities, gain
 from agent.features.learning.logic.evidence import Evidence, case_of
 from agent.features.learning.logic.feedback_bias import FeedbackCounts
 from agent.features.learning.logic.implicit_feedback import outcome_of
@@ -195,7 +195,7 @@ def looks(end):
 
 def by_person(metric, names, cases, traffic, stored=()) -> tuple[bool, int]:
     """Return whether the candidate is accepted, and with how many labels, if only what the site asks for gets one."""
-    picks, labelled, stored = Picks(), [], Counter(stored)
+    picks, labelled, stored = LabelPriorities(), [], Counter(stored)
     picks_max = PICKS_MAX
     for before, now in looks(len(cases)):
         wanted = [case for case in cases[before:now] if picks.wants(case.served, case.candidate)]

@@ -166,7 +166,7 @@ class _Cluster:
 
         from agent.logic.identity.certificates import cluster_id, issue_site, site_id
         from agent.logic.identity.claims import Claims
-        from agent.wire.membership_records import STATEMENTS, Endpoint, Passport, Signed, SiteRecord
+        from agent.wire.membership_records import STATEMENTS, CertificateChain, Endpoint, Signed, SiteRecord
 
         private = Ed25519PrivateKey.from_private_bytes(self.entropy(32))
         gossip = X25519PrivateKey.from_private_bytes(self.entropy(32))
@@ -194,7 +194,7 @@ class _Cluster:
         )
         body = STATEMENTS.pack(record)
         signed = Signed(body, private.sign(body))
-        return private, gossip, Passport((leaf, self.issuer.certificate)), signed
+        return private, gossip, CertificateChain((leaf, self.issuer.certificate)), signed
 
     def first(self) -> tuple[Any, Any, Any]:
         """The site under test, its envelope and its registry."""

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from placement_rivals import Outcome
 from placement_scenario import HOUR_S, Scenario
 
-from agent.features.demand.logic.events import Take
+from agent.features.demand.logic.events import LoadReplica
 from agent.simulation.placement.gateways import Batch, Totals
 from agent.simulation.placement.topology import SiteSpec
 from agent.simulation.placement.world import PlacementWorld
@@ -43,7 +43,7 @@ def run_atoll(scenario: Scenario, step_s: int) -> AtollRun:
     downloads_by_hour = [0] * (scenario.end // HOUR_S)
     downloaded_bytes = 0
     for move in world.moves:
-        if isinstance(move.effect, Take):
+        if isinstance(move.effect, LoadReplica):
             downloads_by_hour[int(move.at // HOUR_S)] += 1
             downloaded_bytes += scenario.terms[move.effect.model].file_bytes
     latency_ms = 1000 * (totals.network_s + totals.waited_s) / totals.requests

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import harness  # noqa: F401 - finds the agent
 import numpy as np
 
-from agent.features.demand.logic.environment import Terms
+from agent.features.demand.logic.environment import ScalingSpec
 from agent.simulation.placement.topology import FORWARD_S, SiteSpec
 
 HOUR_S = 3600
@@ -84,12 +84,12 @@ class Scenario:
             uplink_rtt_s = generator.uniform(0.002, 0.008)
             self.specs.append(SiteSpec(f"tower-{tower}", "edge", room_bytes, positions[hub], uplink_rtt_s, 25e6))
 
-    def _draw_terms(self, rank: int, generator: np.random.Generator) -> Terms:
+    def _draw_terms(self, rank: int, generator: np.random.Generator) -> ScalingSpec:
         file_bytes = int(math.exp(generator.uniform(math.log(5e6), math.log(4 * GB))))
         replicas_max = len(self.specs)
         if rank >= self.shape.models // 10:
             replicas_max = int(generator.choice([math.ceil(0.4 * self.shape.hubs), 2 * self.shape.hubs, replicas_max]))
-        return Terms(int(generator.integers(2)), replicas_max, HOUR_S, file_bytes, int(1.2 * file_bytes))
+        return ScalingSpec(int(generator.integers(2)), replicas_max, HOUR_S, file_bytes, int(1.2 * file_bytes))
 
     def _draw_rates(self, generator: np.random.Generator) -> np.ndarray:
         """Popularity counts twice, for a tower's choice of models and for their rates, so each gets its root."""

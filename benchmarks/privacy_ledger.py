@@ -12,7 +12,7 @@ from agent.features.privacy.logic.budget.accountant import epsilon_of
 from agent.features.privacy.logic.budget.ledger import Ledger
 from agent.features.privacy.logic.budget.plan import metrics_noise, plan_for
 from agent.foundation.ids import JobId
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 
 TITLE = "The ledger's epsilon beside dp-accounting's"
 ROWS, DELTA = 7500, 1e-5
@@ -27,7 +27,7 @@ def rows(*, quick: bool) -> list[Row]:
 def _charged(epsilon: float) -> Row:
     spec = parse_job_file({**KEYS, "privacy": {"epsilon": epsilon}})
     job = spec.job(identifier=JobId("a"), committee=())
-    plan, ledger = plan_for(job, ROWS), Ledger("d", {}, PrivacyFloor(), lambda _: True, 0.0)
+    plan, ledger = plan_for(job, ROWS), Ledger("d", {}, MinimumPrivacy(), lambda _: True, 0.0)
     for _ in range(job.rounds):
         ledger.accounts[job.id] = ledger.charge_update(job, plan)
         ledger.accounts[job.id] = ledger.settle_update(job)

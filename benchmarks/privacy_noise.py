@@ -21,7 +21,7 @@ from report import Row, row
 from training_mnist import MNIST, ROOT, SITES, load, write_idx
 
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.cli.jobs.dry_run_simulation import JobTrial
+from agent.cli.jobs.dry_run_simulation import JobDryRun
 from agent.drivers.training.job_files import parse_job_file
 from agent.drivers.training.processes import Trainers
 from agent.foundation.ids import JobId
@@ -65,7 +65,7 @@ async def _accuracy(folder: Path, **keys: object) -> float:
     spec = parse_job_file(tomllib.loads(EXAMPLE.read_text()))
     bundle, scratch = make_bundle(spec, EXAMPLE), Path(tempfile.mkdtemp(dir=folder))
     job = spec.with_code(blob_digest(bundle.packed())).job(identifier=JobId("a"), committee=())
-    trial = JobTrial(replace(job, **keys), bundle, None, scratch, LocalData(str(MNIST)), SITES, scratch)
+    trial = JobDryRun(replace(job, **keys), bundle, None, scratch, LocalData(str(MNIST)), SITES, scratch)
     try:
         return 100 * dict([tried async for tried in trial.rounds()][-1].metrics)["accuracy"]
     finally:

@@ -12,7 +12,7 @@ from pathlib import Path
 from report import Row, row
 from training_mnist import MNIST, SITES
 
-from agent.cli.jobs.dry_run_simulation import JobTrial
+from agent.cli.jobs.dry_run_simulation import JobDryRun
 from agent.foundation.ids import JobId
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
@@ -39,7 +39,7 @@ def rows(*, quick: bool) -> list[Row]:
 async def _tried(job: Job) -> tuple[float, int]:
     """The last accuracy in per cent, and the bytes of an update."""
     with tempfile.TemporaryDirectory() as name:
-        trial = JobTrial(job, None, None, Path(name), LocalData(str(MNIST)), SITES, Path(name))
+        trial = JobDryRun(job, None, None, Path(name), LocalData(str(MNIST)), SITES, Path(name))
         try:
             last = [tried async for tried in trial.rounds()][-1]
         finally:

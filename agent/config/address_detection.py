@@ -23,7 +23,7 @@ _V4 = 4
 _ANY_IPV6 = "00000000000000000000000000000000"
 
 
-class Announced(Struct):
+class AnnouncedAddress(Struct):
     """The address to announce, and why this one."""
 
     host: str
@@ -45,7 +45,7 @@ def announced_host(
     proc: Path = Path("/proc"),
     denied: Sequence[str] = BRIDGES,
     interfaces: Sequence[Interface] | None = None,
-) -> Announced:
+) -> AnnouncedAddress:
     """The address for ``listen.mesh_host``, ``auto`` resolved against this machine now.
 
     Without any network ``auto`` is loopback: the site serves its own applications until a link comes
@@ -58,22 +58,22 @@ def announced_host(
         interfaces: what this machine has; read now if None.
     """
     if mesh_host != "auto":
-        return Announced(mesh_host, "listen.mesh_host names it", (mesh_host,))
+        return AnnouncedAddress(mesh_host, "listen.mesh_host names it", (mesh_host,))
     if interfaces is None:
         interfaces = read_interfaces(proc)
     return choose(usable_addresses(interfaces, denied), default_route_interface(proc, denied))
 
 
-def choose(addresses: Mapping[str, tuple[str, ...]], default_interface: str | None) -> Announced:
+def choose(addresses: Mapping[str, tuple[str, ...]], default_interface: str | None) -> AnnouncedAddress:
     """The address to announce, of the ``addresses`` by interface."""
     first = [name for name in addresses if name == default_interface]
     order = [*first, *sorted(set(addresses) - set(first))]
     every = tuple(dict.fromkeys(address for name in order for address in addresses[name]))
     if not every:
         why = "no interface but loopback and denied ones is up; it is followed"
-        return Announced(LOOPBACK, why, wildcards())
+        return AnnouncedAddress(LOOPBACK, why, wildcards())
     why = "has the default route" if first else "is up; there is no default route"
-    return Announced(every[0], f"{order[0]} {why}", wildcards(), every[1:])
+    return AnnouncedAddress(every[0], f"{order[0]} {why}", wildcards(), every[1:])
 
 
 def usable_addresses(interfaces: Sequence[Interface], denied: Sequence[str] = BRIDGES) -> dict[str, tuple[str, ...]]:

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from ipaddress import ip_address
 
-from agent.config.address_detection import LOOPBACK, Announced, announced_host
+from agent.config.address_detection import LOOPBACK, AnnouncedAddress, announced_host
 from agent.config.field_validators import is_loopback, split_host_port
 from agent.config.settings import SiteSettings
 from agent.foundation.frozen_struct import Struct
@@ -55,7 +55,7 @@ class AddressPlan(Struct):
         """The DNS names among ``configured``."""
         return tuple(dict.fromkeys(address.host for address in self.configured if _is_name(address.host)))
 
-    def own(self) -> Announced:
+    def own(self) -> AnnouncedAddress:
         """This machine's addresses now."""
         return announced_host(self.bound, denied=self.settings.discovery.deny_interfaces)
 
@@ -72,7 +72,7 @@ class AddressPlan(Struct):
         lookups = {name: look_up(name) for name in self.names}
         return {name: found[0] for name, lookup in lookups.items() if (found := _in_time(lookup))}
 
-    def locate(self, own: Announced, resolved: Mapping[str, str]) -> Location:
+    def locate(self, own: AnnouncedAddress, resolved: Mapping[str, str]) -> Location:
         """Combine the settings with this machine's addresses and the result of ``resolve``."""
         listen = self.settings.listen
         known = [
@@ -161,7 +161,7 @@ def _is_name(host: str) -> bool:
     return False
 
 
-def _of_each_version(own: Announced) -> list[str]:
+def _of_each_version(own: AnnouncedAddress) -> list[str]:
     """The best address, and the best one of the other IP version; of IPv6 only a global one."""
     if own.is_followed and own.host == LOOPBACK:
         return []

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, get_args, get_origin
 
 from agent.config.declarations import ANY, entries
-from agent.config.sections.site import FleetPart
+from agent.config.sections.site import FleetSection
 from agent.config.settings import SiteSettings
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, Declaration, declaration_of
 from agent.foundation.toml_reading import KeyPath, Problem, keys_of
@@ -72,13 +72,13 @@ def needs_delegation(setting: Setting) -> bool:
     return setting.declared.set_by != ANY_ADMIN and setting.value not in setting.declared.harmless
 
 
-def is_delegated(setting: Setting, fleet: FleetPart) -> bool:
+def is_delegated(setting: Setting, fleet: FleetSection) -> bool:
     """Whether the site's file lets documents set the key."""
     above = (".".join(setting.unit[:length]) for length in range(1, len(setting.unit) + 1))
     return any(name in fleet.delegate for name in (ANY, *above))
 
 
-def is_in_paths(setting: Setting, fleet: FleetPart, own: Iterable[Setting]) -> bool:
+def is_in_paths(setting: Setting, fleet: FleetSection, own: Iterable[Setting]) -> bool:
     """Whether the site's file, which sets ``own``, lets documents name the path of this setting.
 
     What the file names stays the file's: under another name, its data sets and secrets would have none of its rules.

@@ -3,7 +3,7 @@
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from agent.config.sections.network import NetworkPart
+from agent.config.sections.network import NetworkSection
 from agent.drivers.network.http_proxy import Proxy
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text, first_line
@@ -13,7 +13,7 @@ PASSWORD_BYTES_MAX = 4096
 """Far above any password; refuses another file given by mistake."""
 
 
-def proxy_of(network: NetworkPart) -> Proxy | None:
+def proxy_of(network: NetworkSection) -> Proxy | None:
     """Return the proxy with its password; None if there is none.
 
     Raises:

@@ -9,7 +9,7 @@ from agent.config.delegation import problems_of_fleet
 from agent.config.feature_sections import problems_of_features
 from agent.config.field_validators import is_nobodys, program_name
 from agent.config.sandbox_paths import problems_of_sandbox
-from agent.config.sections.datasets import NO_PATH, DatasetPart
+from agent.config.sections.datasets import NO_PATH, DatasetSection
 from agent.config.settings import SiteSettings
 from agent.drivers.system.feature_registry import has_part
 from agent.drivers.system.training_extensions import has_launcher
@@ -230,7 +230,7 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
             yield Problem(("datasets", name), f"datasets.{name} {told}")
 
 
-def _problem_of_labels(part: DatasetPart) -> str:
+def _problem_of_labels(part: DatasetSection) -> str:
     if part.teacher == part.collect:
         return "has the same model as collect and as teacher; a model learns nothing from its own predictions"
     if part.silence and not part.feedback_days:

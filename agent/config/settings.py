@@ -11,30 +11,36 @@ from typing import Annotated, TypeVar
 
 from agent.config.feature_sections import load_sections, with_feature_sections
 from agent.config.field_validators import IS_NAME, split_host_port
-from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetPart
-from agent.config.sections.maintenance import MaintenancePart
-from agent.config.sections.monitoring import LogPart, TracingPart
-from agent.config.sections.network import DiscoveryPart, ListenPart, MembershipPart, NetworkPart, RelayPart
+from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetSection
+from agent.config.sections.maintenance import MaintenanceSection
+from agent.config.sections.monitoring import LogSection, TracingSection
+from agent.config.sections.network import (
+    DiscoverySection,
+    ListenSection,
+    MembershipSection,
+    NetworkSection,
+    RelaySection,
+)
 from agent.config.sections.people import (
-    LoginPart,
-    PagePart,
-    RemoteAccessPart,
-    ReviewPart,
-    SnapshotsPart,
+    LoginSection,
+    PageSection,
+    RemoteAccessSection,
+    ReviewSection,
+    SnapshotsSection,
     stricter_review,
 )
-from agent.config.sections.serving import UPSTREAMS_MAX, ServingPart, UpstreamPart, no_longer_public
+from agent.config.sections.serving import UPSTREAMS_MAX, ServingSection, UpstreamSection, no_longer_public
 from agent.config.sections.site import (
     RUNTIME_DIR,
     STATE_DIR,
-    FleetPart,
-    HardwarePart,
-    SitePart,
-    StoragePart,
-    UpgradesPart,
+    FleetSection,
+    HardwareSection,
+    SiteSection,
+    StorageSection,
+    UpgradesSection,
 )
 from agent.config.sections.strictness import is_withdrawn
-from agent.config.sections.training import TrainingPart
+from agent.config.sections.training import TrainingSection
 from agent.foundation.setting_declaration import named_tables, section
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.foundation.toml_reading import Keys, LengthLimit
@@ -48,32 +54,32 @@ T = TypeVar("T")
 class SiteSettings:
     """One site's whole configuration, checked. ``SiteSettings()`` is the defaults."""
 
-    site: SitePart = section(SitePart)
-    fleet: FleetPart = section(FleetPart)
-    upgrades: UpgradesPart = section(UpgradesPart)
-    maintenance: MaintenancePart = section(MaintenancePart)
-    listen: ListenPart = section(ListenPart)
-    network: NetworkPart = section(NetworkPart)
-    relay: RelayPart = section(RelayPart)
-    discovery: DiscoveryPart = section(DiscoveryPart)
-    membership: MembershipPart = section(MembershipPart)
-    serving: ServingPart = section(ServingPart)
-    storage: StoragePart = section(StoragePart)
-    training: TrainingPart = section(TrainingPart)
-    datasets: Annotated[Mapping[str, DatasetPart], LengthLimit(DATASETS_MAX), Keys(IS_NAME)] = named_tables(
+    site: SiteSection = section(SiteSection)
+    fleet: FleetSection = section(FleetSection)
+    upgrades: UpgradesSection = section(UpgradesSection)
+    maintenance: MaintenanceSection = section(MaintenanceSection)
+    listen: ListenSection = section(ListenSection)
+    network: NetworkSection = section(NetworkSection)
+    relay: RelaySection = section(RelaySection)
+    discovery: DiscoverySection = section(DiscoverySection)
+    membership: MembershipSection = section(MembershipSection)
+    serving: ServingSection = section(ServingSection)
+    storage: StorageSection = section(StorageSection)
+    training: TrainingSection = section(TrainingSection)
+    datasets: Annotated[Mapping[str, DatasetSection], LengthLimit(DATASETS_MAX), Keys(IS_NAME)] = named_tables(
         example="mnist", is_live=True, stricter=is_withdrawn
     )
-    review: ReviewPart = section(ReviewPart, stricter=stricter_review)
-    upstreams: Annotated[Mapping[str, UpstreamPart], LengthLimit(UPSTREAMS_MAX), Keys(IS_NAME)] = named_tables(
+    review: ReviewSection = section(ReviewSection, stricter=stricter_review)
+    upstreams: Annotated[Mapping[str, UpstreamSection], LengthLimit(UPSTREAMS_MAX), Keys(IS_NAME)] = named_tables(
         example="big", is_live=True, stricter=no_longer_public
     )
-    snapshots: SnapshotsPart = section(SnapshotsPart)
-    remote_access: RemoteAccessPart = section(RemoteAccessPart)
-    hardware: HardwarePart = section(HardwarePart)
-    page: PagePart = section(PagePart)
-    login: LoginPart = section(LoginPart)
-    tracing: TracingPart = section(TracingPart)
-    log: LogPart = section(LogPart)
+    snapshots: SnapshotsSection = section(SnapshotsSection)
+    remote_access: RemoteAccessSection = section(RemoteAccessSection)
+    hardware: HardwareSection = section(HardwareSection)
+    page: PageSection = section(PageSection)
+    login: LoginSection = section(LoginSection)
+    tracing: TracingSection = section(TracingSection)
+    log: LogSection = section(LogSection)
 
     def __post_init__(self) -> None:
         """Give each data set that collects the path of its labelled samples."""

@@ -26,8 +26,8 @@ from agent.daemon.core.revoked_code import apply_revocations, copy_revocations
 from agent.daemon.core.startup_state_loading import raise_boot_epoch, restore
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.core.witness_record_state import load_note_key
-from agent.daemon.core.witness_records import SealedNotes
-from agent.daemon.enrolment.cloned_state import CopiedState, take_new_identity
+from agent.daemon.core.witness_records import WitnessRecords
+from agent.daemon.enrolment.cloned_state import ClonedState, take_new_identity
 from agent.daemon.hardware.feature import detected_hardware
 from agent.daemon.jobs.trainer_settings import trainers_of
 from agent.daemon.mesh.gossip import gossip_socket
@@ -64,7 +64,7 @@ _log = logging.getLogger("atoll")
 
 async def open_core(
     settings: SiteSettings, config: Path | None, addresses: Addresses, lifecycle: Lifecycle, progress: bytes
-) -> tuple[Core, MeshNetwork, Sequence[Introduction], CopiedState]:
+) -> tuple[Core, MeshNetwork, Sequence[Introduction], ClonedState]:
     """The core, and what only one feature needs of its start: the network, the peer book, and whether it is a copy.
 
     ``progress``: see ``SiteRecord.settings``.
@@ -98,7 +98,7 @@ async def open_core(
     await asyncio.to_thread(copy_revocations, settings.state_dir, stored.refused_code)
     if stored.barred_because:
         _log.warning("%s", stored.barred_because)
-    state = CopiedState(settings, keys, trust, stored.peers)
+    state = ClonedState(settings, keys, trust, stored.peers)
     await state.examine(store)
 
     identities = KnownIdentities(keys.root, trust)
@@ -179,7 +179,7 @@ async def open_core(
         effect_runner=effect_runner,
         driver=driver,
         last_run=last_run,
-        notes=await SealedNotes.open(
+        notes=await WitnessRecords.open(
             site, store, network.client, await asyncio.to_thread(load_note_key, keys), settings.state_dir
         ),
     )

@@ -36,7 +36,7 @@ SYNCED_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Attendance:
+class SitePresence:
     """The names of the other sites."""
 
     answered: list[str]
@@ -88,7 +88,7 @@ async def _refuse_enrolment(_request: bytes, _address: str) -> bytes:
     raise Busy("this site is being recovered", mend="try again in a few minutes")
 
 
-async def meet_fleet(core: Core, timeout_s: float, lost_name: str) -> Attendance:
+async def meet_fleet(core: Core, timeout_s: float, lost_name: str) -> SitePresence:
     """Wait up to ``timeout_s`` for a first site to answer, and then briefly for the others except ``lost_name``."""
     answered: set[str] = set()
     until = monotonic_s() + timeout_s
@@ -108,7 +108,7 @@ async def meet_fleet(core: Core, timeout_s: float, lost_name: str) -> Attendance
         silent = _list_names(core) - answered - {lost_name}
         is_complete = bool(answered) and not silent and not core.site.is_catching_up
         if is_complete or monotonic_s() >= until:
-            return Attendance(sorted(answered), sorted(silent))
+            return SitePresence(sorted(answered), sorted(silent))
 
 
 def _list_names(core: Core) -> set[str]:

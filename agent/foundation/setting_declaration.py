@@ -1,6 +1,6 @@
 """Declares the fields of a dataclass as settings of a site; docs/contribute.md shows how.
 
-The sections are in ``agent.config.sections``. This module is below them because pure code owns one: ``PrivacyFloor``.
+The sections are in ``agent.config.sections``. This module is below them because pure code owns one: ``MinimumPrivacy``.
 """
 
 from abc import ABC, abstractmethod

@@ -32,10 +32,10 @@ from agent.installer.version_folders import VersionFolders
 from agent.logic.identity.certificates import read_passport, site_id
 from agent.logic.upgrades.release_rollout import release_id
 from agent.logic.upgrades.version_switch import (
-    BackOrdered,
     KeepOnly,
     Observed,
     Restart,
+    RollbackOrdered,
     SetSymlink,
     Started,
     StoreJournal,
@@ -46,7 +46,7 @@ from agent.logic.upgrades.version_switch import (
 from agent.wire.catalog_documents import Release
 from agent.wire.documents.kinds import BODIES
 from agent.wire.installer_messages import ORDER_BYTES_MAX, ORDER_S_MAX, REASON_CHARS_MAX, InstallerOrder, Phase
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import unpack
 
 UNIT = "atoll.service"
@@ -204,7 +204,7 @@ class Installer:
         if checked is None:
             return
         self._machine.journal = remember_removed(journal, order)
-        event: BackOrdered | Unpacked
+        event: RollbackOrdered | Unpacked
         if isinstance(checked, Package):
             release = checked.release
             event = Unpacked(
@@ -249,7 +249,7 @@ class Installer:
         secret = self._read_as_agent(folder / "site.key", IDENTITY_BYTES_MAX)
         with suppress(AtollError, ValueError, TypeError):
             certificates = x509.load_pem_x509_certificates(plain_pem(chain))
-            passport = Passport(tuple(certificate.public_bytes(Encoding.DER) for certificate in certificates))
+            passport = CertificateChain(tuple(certificate.public_bytes(Encoding.DER) for certificate in certificates))
             identity = read_passport(passport, root)
             key = load_pem_private_key(plain_pem(secret), None)
             if isinstance(key, Ed25519PrivateKey) and site_id(key.public_key()) == identity.site:

@@ -16,7 +16,7 @@ from agent.logic.distribution.manifest import Manifest, parse
 from agent.logic.identity.release_signature import check_release
 from agent.logic.identity.trust_log_entries import RemoveAdmin, read_entry
 from agent.logic.upgrades.release_rollout import is_newer, release_id, why_no_consent
-from agent.logic.upgrades.version_switch import BackOrdered, may_give_up
+from agent.logic.upgrades.version_switch import RollbackOrdered, may_give_up
 from agent.wire.catalog_documents import Release
 from agent.wire.installer_messages import REMOVED_MAX, InstallerOrder, Journal, Phase
 
@@ -45,7 +45,7 @@ def check_order(
     wall_s: float,
     only: str | None = None,
     aliases: Sequence[str] = (),
-) -> Package | BackOrdered | None:
+) -> Package | RollbackOrdered | None:
     """Return what to do; None if the order has been carried out already.
 
     Args:
@@ -56,7 +56,7 @@ def check_order(
         present: the version that is installed.
         machine: the type of this machine.
         wall_s: Unix time.
-        only: ``UpgradesPart.only``, from root's file.
+        only: ``UpgradesSection.only``, from root's file.
         aliases: the former names in this site's certificate.
 
     Raises:
@@ -72,7 +72,7 @@ def check_order(
         )
     attempt, signed_ms = release_id(release), order.document.stamp.wall_ms
     if order.failure:
-        return _given_up(BackOrdered(attempt, signed_ms, order.failure), journal, present, wall_s)
+        return _given_up(RollbackOrdered(attempt, signed_ms, order.failure), journal, present, wall_s)
     if attempt == journal.attempt:
         return None
     if signed_ms <= journal.signed_ms:
@@ -88,7 +88,7 @@ def check_order(
                 mend="install the package of the former version by hand",
             )
         _require_consent(release.version, None, only)
-        return BackOrdered(attempt, signed_ms, "")
+        return RollbackOrdered(attempt, signed_ms, "")
     _require_newer(release.version, present)
     for build in release.builds:
         if build.machine == machine:
@@ -101,7 +101,7 @@ def check_order(
     )
 
 
-def _given_up(asked: BackOrdered, journal: Journal, present: str, wall_s: float) -> BackOrdered | None:
+def _given_up(asked: RollbackOrdered, journal: Journal, present: str, wall_s: float) -> RollbackOrdered | None:
     """Check the agent's own wish to go back; None if the former version is back already."""
     if asked.attempt == journal.attempt and journal.phase is Phase.RETURNED:
         return None

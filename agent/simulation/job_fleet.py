@@ -20,7 +20,7 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.logic.bundles.code_bundle import RECIPE, CodeBundle, SourceFile
 from agent.logic.election.committee_reconfiguration import CommitteeRoster
-from agent.logic.election.committee_selection import Seat, choose_committee
+from agent.logic.election.committee_selection import CommitteeCandidate, choose_committee
 from agent.logic.federation.job_state_machine import Restored
 from agent.logic.federation.rounds.participant import Update
 from agent.logic.federation.standby import RECOVERY_KEY, RecoveryState
@@ -97,7 +97,7 @@ class Fleet:
         self.network: Network[int] = Network(rng, self._deliver, self.faults)
         ids = [SiteId(sha256(b"job site %d" % n).digest()) for n in range(scenario.sites)]
         self._regions = scenario.regions + scenario.has_loners if scenario.regions else 5
-        seats = [Seat(site, self.region(n), "core") for n, site in enumerate(ids)]
+        seats = [CommitteeCandidate(site, self.region(n), "core") for n, site in enumerate(ids)]
         committee = choose_committee(JOB, seats, scenario.committee)
         regions = [
             Region(name, choose_committee(JOB, [s for s in seats if s.region == name], 3))

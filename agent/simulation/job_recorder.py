@@ -67,7 +67,7 @@ class JobRecorder:
                 job = whole(JobId(getattr(message, "job", "")))
                 machine = None if site.site_jobs is None else site.site_jobs.machines.get(job)
                 # The news of the end may be passed on; ``JobWorld`` checks that this stops, too.
-                is_news = getattr(message, "has_ended", False) or kind == "StandingWanted"
+                is_news = getattr(message, "has_ended", False) or kind == "JobProgressRequest"
                 if site.is_over(job) and machine is not None and machine.is_over and not is_news:
                     self._fleet.evidence.after_the_end.append(f"site {site.index} sends {kind} after the end")
             case job_events.Train() if site.is_over(effect.job.id):

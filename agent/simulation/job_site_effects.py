@@ -6,7 +6,7 @@ from hashlib import sha512
 from itertools import count
 
 from agent.foundation.ids import Digest, SiteId
-from agent.logic.election.committee_selection import Seat
+from agent.logic.election.committee_selection import CommitteeCandidate
 from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.events import JobEvent, Metrics, Work
 from agent.logic.training.update_ranges import parts_of
@@ -123,10 +123,10 @@ class SimulatedContext:
         """Whether the site was revoked."""
         return site in self._world.revoked
 
-    def seats(self) -> list[Seat]:
+    def seats(self) -> list[CommitteeCandidate]:
         """All sites that have ever started, and are not revoked."""
         return [
-            Seat(site.id, self.region(site.id), "core", site.is_hidden, site.is_metered)
+            CommitteeCandidate(site.id, self.region(site.id), "core", site.is_hidden, site.is_metered)
             for site in self._world.sites
             if site.boot_epoch and not self.is_gone(site.id)
         ]

@@ -21,7 +21,7 @@ from agent.features.applications.logic.limits.terms import DAILY, DAY_S, MONTHLY
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.membership.coordinator_choice import Candidate, CoordinatorChoice
-from agent.wire.limit_messages import Grants, Limit, LimitReport, LimitReports, ReportsWanted
+from agent.wire.limit_messages import Grants, Limit, LimitReport, LimitReports, ReportsRequest
 from agent.wire.mesh_calls import CALLS, REPLIES, Done
 
 START_S: Final = 1_801_353_600.0
@@ -246,7 +246,7 @@ class LimitsWorld:
 
     def _take_call(self, sender: SimulatedSite, site: SimulatedSite, data: bytes) -> None:
         message = CALLS.unpack(data)
-        if isinstance(message, ReportsWanted):
+        if isinstance(message, ReportsRequest):
             site.sent_bytes += len(REPLIES.pack(Done()))
             for application in message.applications:
                 self._open(site, application).recall_slots()
@@ -269,7 +269,7 @@ class LimitsWorld:
         coordinator = site.coordinator
         for other, applications in sorted(coordinator.take_outdated().items()):
             for application in sorted(applications):
-                self._send(site, self._by_id[other], CALLS.pack(ReportsWanted((application,))), self._take_call)
+                self._send(site, self._by_id[other], CALLS.pack(ReportsRequest((application,))), self._take_call)
         asked = [self._by_id[other] for other in sorted(coordinator.sites_to_recount)]
         if coordinator.needs_full_recount:
             asked = self.sites

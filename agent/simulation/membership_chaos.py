@@ -15,7 +15,7 @@ from agent.logic.membership.settings import Settings
 from agent.logic.membership.swim import Swim
 from agent.simulation.membership_attacker import Attacker
 from agent.simulation.membership_checks import Violation
-from agent.simulation.membership_encrypted_world import LinkedSealer, RevokingNotary, SealedWorld
+from agent.simulation.membership_encrypted_world import LinkedSealer, RevokingSigner, SealedWorld
 from agent.simulation.membership_encrypted_world_checks import RuleBroken
 from agent.simulation.membership_world import MembershipSite
 from agent.simulation.network import Faults
@@ -42,7 +42,7 @@ class MembershipUnderTest:
 
     machine: Callable[..., Swim] = Swim
     sealer: Callable[..., Sealer] = LinkedSealer
-    signer: Callable[[SealedWorld, MembershipSite], RevokingNotary] = RevokingNotary
+    signer: Callable[[SealedWorld, MembershipSite], RevokingSigner] = RevokingSigner
     world: type[SealedWorld] = SealedWorld
     is_epoch_synced: bool = True
     settings: Settings = field(default_factory=Settings.lan)

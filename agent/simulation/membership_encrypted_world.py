@@ -20,7 +20,7 @@ from agent.foundation.ids import SiteId
 from agent.foundation.signer_interface import Signer
 from agent.logic.identity.gossip_encryption import SHORT_ID_BYTES, Sealer
 from agent.logic.membership.events import (
-    Heard,
+    GossipReceived,
     LocalChanged,
     PortRefused,
     Revoked,
@@ -32,7 +32,7 @@ from agent.logic.membership.events import (
 from agent.logic.membership.settings import Settings
 from agent.logic.membership.swim import Swim
 from agent.simulation.membership_encrypted_world_checks import FleetChecks
-from agent.simulation.membership_world import SYNC_TIMEOUT_S, FakeNotary, MembershipSite, MembershipWorld, site_id
+from agent.simulation.membership_world import SYNC_TIMEOUT_S, FakeSigner, MembershipSite, MembershipWorld, site_id
 from agent.simulation.network import Faults
 from agent.wire.gossip import GOSSIP, Ack, GossipMessage, Nack
 from agent.wire.limits import PACKET_BYTES_MAX
@@ -77,8 +77,8 @@ class LinkedSealer(Sealer):
         return link
 
 
-class RevokingNotary(FakeNotary):
-    """A ``FakeNotary`` that reports signatures and rejects revoked keys."""
+class RevokingSigner(FakeSigner):
+    """A ``FakeSigner`` that reports signatures and rejects revoked keys."""
 
     def __init__(self, world: "SealedWorld", site: MembershipSite) -> None:
         super().__init__(site.id, site.known, world.made)
@@ -115,7 +115,7 @@ class SealedWorld(MembershipWorld):
         faults: Faults | None = None,
         machine: Callable[..., Swim] = Swim,
         sealer: Callable[..., Sealer] = LinkedSealer,
-        signer: Callable[["SealedWorld", MembershipSite], Signer] = RevokingNotary,
+        signer: Callable[["SealedWorld", MembershipSite], Signer] = RevokingSigner,
         is_epoch_synced: bool = True,
     ) -> None:
         """As ``MembershipWorld``; ``sealer``, ``signer`` and ``is_epoch_synced`` are for mutants."""
@@ -279,7 +279,7 @@ class SealedWorld(MembershipWorld):
         if (heard := self._hear(site, source, payload.packet)) is not None:
             self.step(target, heard)
 
-    def _hear(self, site: MembershipSite, source: SiteId, packet: bytes) -> Heard | None:
+    def _hear(self, site: MembershipSite, source: SiteId, packet: bytes) -> GossipReceived | None:
         opened = self.open(site, source, packet)
         if opened is None:
             return None
@@ -291,7 +291,7 @@ class SealedWorld(MembershipWorld):
         self.checks.opened(site.id, sender, packet, self.now)
         if isinstance(message, (Ack, Nack)):
             self.checks.answered(site.id, self.now)
-        return Heard(sender, message)
+        return GossipReceived(sender, message)
 
     def open(
         self,

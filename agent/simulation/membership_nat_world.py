@@ -1,8 +1,8 @@
 """The membership simulation with NAT: hubs at public addresses, and shops behind routers.
 
-Each site also runs the machines that decide about paths: ``GossipPaths``, ``HomeSelection``, ``InboundReachability``
-and ``ConnectionPlanner``. This world stands in for their drivers (``gossip_transport``, ``home_relay_connections``,
-``dialer`` and ``agent.daemon.mesh.network``). It has IPv4 only, and punches no holes.
+Each site also runs the machines that decide about paths: ``GossipPaths``, ``HomeRelaySelection``,
+``InboundReachability`` and ``ConnectionPlanner``. This world stands in for their drivers (``gossip_transport``,
+``home_relay_connections``, ``dialer`` and ``agent.daemon.mesh.network``). It has IPv4 only, and punches no holes.
 """
 
 from collections import Counter
@@ -29,8 +29,8 @@ from agent.logic.membership.events import (
     SyncWith,
 )
 from agent.logic.membership.gossip_paths import GossipPaths, Hop
-from agent.logic.membership.home_relay_selection import HomeSelection
-from agent.logic.site.mesh.connection_planning import ConnectionPlanner, Way
+from agent.logic.membership.home_relay_selection import HomeRelaySelection
+from agent.logic.site.mesh.connection_planning import ConnectionPath, ConnectionPlanner
 from agent.logic.site.mesh.inbound_reachability import InboundReachability
 from agent.logic.site.mesh.peer_candidate_addresses import HELLO_RETRY
 from agent.logic.site.site_events_and_effects import CallEnded, Then
@@ -38,7 +38,7 @@ from agent.simulation.membership_encrypted_world import Datagram, SealedWorld
 from agent.simulation.membership_world import IP_UDP_BYTES, SYNC_TIMEOUT_S, MembershipSite
 from agent.simulation.nat import PORT, ConnectionEnd, Router
 from agent.wire.gossip import GOSSIP, GossipMessage
-from agent.wire.membership_records import Address, Closed, Endpoint, Feature, SiteRecord
+from agent.wire.membership_records import Address, Endpoint, Feature, InboundBlock, SiteRecord
 from agent.wire.mesh_calls import DialedBack
 
 LOOK_S, REST_S, HEARTBEAT_S, CONNECT_TIMEOUT_S, HEAD_START_S = 1.0, 0.05, 24.0, 5.0, 0.25
@@ -80,7 +80,7 @@ class SiteNetwork:
 
     paths: GossipPaths
     planner: ConnectionPlanner
-    selection: HomeSelection
+    selection: HomeRelaySelection
     inbound: InboundReachability
     stays: dict[SiteId, object] = field(default_factory=dict)
     """The attempt to connect to each chosen relay."""
@@ -176,7 +176,7 @@ class NatWorld(SealedWorld):
             swim, rng, partial(self._ask_to_dial_back, site), partial(self._closed, site), planner.is_public
         )
         inbound.ports_opened(self.local(site))
-        selection = HomeSelection(rng, is_metered=site.is_metered)
+        selection = HomeRelaySelection(rng, is_metered=site.is_metered)
         self.networks[site.id] = SiteNetwork(paths, planner, selection, inbound)
         self._look_soon(site, REST_S)
         self._later(site, HELLO_RETRY.max_s, self._call_seeds, site)
@@ -331,7 +331,7 @@ class NatWorld(SealedWorld):
         self.networks[me].paths.connected(target, address)
         return me not in self.revoked[target] and target not in self.revoked[me]
 
-    def _works(self, me: SiteId, target: SiteId, way: Way) -> bool:
+    def _works(self, me: SiteId, target: SiteId, way: ConnectionPath) -> bool:
         via = way.via
         if via is None:
             return self._connect(me, target)
@@ -371,7 +371,7 @@ class NatWorld(SealedWorld):
     def _met(self, site: MembershipSite) -> None:
         self.networks[site.id].inbound.members_changed(self.local(site))
 
-    def _closed(self, site: MembershipSite, closed: Closed, _: float) -> None:
+    def _closed(self, site: MembershipSite, closed: InboundBlock, _: float) -> None:
         self.step(site.id, LocalChanged(closed=int(closed)))
         self._look_soon(site, REST_S)
 
@@ -381,7 +381,7 @@ class NatWorld(SealedWorld):
         reply = None
         if self._find_way(site.id, other) is not None and site.id in self.swim(other).members():
             is_open = self._connect(other, site.id, is_test=True)
-            reply = DialedBack(0 if is_open else int(Closed.MESH | Closed.DATA), "")
+            reply = DialedBack(0 if is_open else int(InboundBlock.MESH | InboundBlock.DATA), "")
         after_s = HEAD_START_S if reply is not None and not reply.closed else SYNC_TIMEOUT_S
         self._later(site, after_s, lambda: then(CallEnded(0, other, reply), self.local(site)))
 

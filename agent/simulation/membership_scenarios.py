@@ -40,7 +40,7 @@ def fleet(
 
 
 @dataclass(slots=True)
-class Tour:
+class ScenarioTimings:
     """Measurements of the tour in virtual seconds; None if it took too long."""
 
     join_s: float | None = None
@@ -58,12 +58,12 @@ class Tour:
         return None not in times and self.false_deaths == 0
 
 
-def tour(sites: int, seed: int, seconds: float) -> Tour:
+def tour(sites: int, seed: int, seconds: float) -> ScenarioTimings:
     """Join; idle; a tenth of the sites fails and returns; half is cut off and reconnected. At least 60 s long."""
     assert sites >= 2, "membership needs another site"  # noqa: PLR2004
     world, ids = fleet(sites, seed, measures_bytes=True)
     idle_s = max(20.0, seconds - 60.0)
-    result = Tour(join_s=world.until_converged(CONVERGED_WITHIN_S))
+    result = ScenarioTimings(join_s=world.until_converged(CONVERGED_WITHIN_S))
     world.run(10.0)
     before = sum(site.bytes_sent for site in world.sites.values())
     world.run(idle_s)
@@ -136,7 +136,7 @@ def run(args: Namespace) -> int:
     return 1 if bad else 0
 
 
-def _report(result: Tour) -> int:
+def _report(result: ScenarioTimings) -> int:
     lines = (
         ("all know all after", result.join_s, "s"),
         ("idle UDP, sent by each site", result.bytes_per_s, "B/s"),

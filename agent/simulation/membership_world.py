@@ -18,14 +18,14 @@ from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.logic.identity.gossip_encryption import SHORT_ID_BYTES
 from agent.logic.membership.events import (
-    Heard,
+    GossipReceived,
     Introduced,
     IsolationChanged,
     Leave,
     LocalChanged,
     PortRefused,
+    RememberCoordinate,
     RememberPeer,
-    RememberPlace,
     SendFailed,
     SendGossip,
     SwimEffect,
@@ -43,7 +43,7 @@ from agent.simulation.membership_checks import MembershipChecks
 from agent.simulation.network import Faults, Network
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PACKET_BYTES_MAX
-from agent.wire.membership_records import Accusation, Endpoint, Feature, Passport, Signed, SiteRecord
+from agent.wire.membership_records import Accusation, CertificateChain, Endpoint, Feature, Signed, SiteRecord
 from agent.wire.mesh_calls import Introduction, SyncReply, SyncRequest
 
 ENVELOPE_BYTES = 37
@@ -55,7 +55,7 @@ STATEMENTS_KEPT_MAX = 100_000
 """Size of the cache, some 100 MB; decoding a dropped statement again costs 10 microseconds."""
 
 
-class FakeNotary:
+class FakeSigner:
     """Uses keyed hashes as signatures, and records each statement that a site really made."""
 
     def __init__(self, me: SiteId, known: set[SiteId], made: dict[bytes, SiteId]) -> None:
@@ -74,7 +74,7 @@ class FakeNotary:
         return signature == hashlib.blake2b(body, key=site, digest_size=64).digest()
 
 
-class _Passports:
+class _CertificateChains:
     """Stands in for a site's identities and trust log in a sync. A passport is the site's id, and never expires."""
 
     _IDENTITY = SimpleNamespace(not_before=datetime(2026, 1, 1, tzinfo=UTC), not_after=datetime(2999, 1, 1, tzinfo=UTC))
@@ -82,8 +82,8 @@ class _Passports:
     def __init__(self, by_short_id: dict[bytes, SiteId]) -> None:
         self.resolve = by_short_id.get
 
-    def passport(self, site: SiteId) -> Passport:
-        return Passport((site,))
+    def passport(self, site: SiteId) -> CertificateChain:
+        return CertificateChain((site,))
 
     def get(self, _: SiteId) -> SimpleNamespace:
         return self._IDENTITY
@@ -225,7 +225,7 @@ class MembershipWorld:
 
     def signer(self, site: MembershipSite) -> Signer:
         """Return what signs for ``site``."""
-        return FakeNotary(site.id, site.known, self.made)
+        return FakeSigner(site.id, site.known, self.made)
 
     # --- life ------------------------------------------------------------------------------------
     def add(self, index: int, seeds: Iterable[SiteId] = ()) -> SiteId:
@@ -253,7 +253,7 @@ class MembershipWorld:
             read=self._statements.read,
         )
         self._by_short_id[me[:SHORT_ID_BYTES]] = me
-        passports: Any = _Passports(self._by_short_id)
+        passports: Any = _CertificateChains(self._by_short_id)
         site.sync = MemberSync(passports.passport(me), passports, site.swim, passports)
         site.sync.recertified(passports.passport(me), passports.get(me))
         site.wake = NEVER
@@ -382,7 +382,7 @@ class MembershipWorld:
                 site.is_isolated = effect.is_isolated
             case RememberPeer():
                 site.book[effect.site] = effect.signed
-            case RememberPlace():
+            case RememberCoordinate():
                 site.place = effect.coordinate
             case _:
                 pass
@@ -417,7 +417,7 @@ class MembershipWorld:
         known = site.swim.members().get(source)
         if known is not None and payload.sender_boot < known.record.boot_epoch:
             return
-        self.step(target, Heard(source, payload.message))
+        self.step(target, GossipReceived(source, payload.message))
 
     # --- state sync ------------------------------------------------------------------------------
     def may_sync(self, site: MembershipSite, other: MembershipSite) -> bool:

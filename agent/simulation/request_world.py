@@ -54,7 +54,7 @@ class RequestScenario:
 
 
 @dataclass(slots=True)
-class Journey:
+class RequestTrace:
     """What has happened to one request."""
 
     request: SimulatedRequest
@@ -73,7 +73,7 @@ class _Loop:
     home: int
     request: SimulatedRequest
     log: AttemptLog
-    journey: Journey
+    journey: RequestTrace
     on_end: Callable[[int, object], None]
     """Takes the status and the result."""
     is_over: bool = False
@@ -111,7 +111,7 @@ class RequestWorld:
         others = tuple(remote for remote in remotes if remote is not own)
         return ViewChange(own.site, own.name, own.jurisdiction, False, local=local, known=MODELS, sites=others)
 
-    def run(self) -> list[Journey]:
+    def run(self) -> list[RequestTrace]:
         """Return what has happened to each request, when nothing is left to happen."""
         rng, journeys, at = self._rng, [], 0.0
         for number in range(self._plan.requests):
@@ -121,7 +121,7 @@ class RequestWorld:
             residency = tuple(rng.sample(PLACES, rng.randrange(3)))
             key = str(number) if rng.random() < 0.2 else None  # noqa: PLR2004
             request = SimulatedRequest(RoutingRequest(MODELS[0], residency), at + rng.choice((0.5, 5, 60)), key)
-            journeys.append(Journey(request))
+            journeys.append(RequestTrace(request))
             self._push(at, partial(self._arrive, rng.randrange(self._plan.sites), journeys[-1]))
         while self._events:
             self._now, _, happen = heapq.heappop(self._events)
@@ -136,7 +136,7 @@ class RequestWorld:
         rng = self._rng
         self._faults = [rng.choice(FAULTS) if rng.random() < self._plan.faulty_share else "" for _ in self._faults]
 
-    def _arrive(self, home: int, journey: Journey) -> None:
+    def _arrive(self, home: int, journey: RequestTrace) -> None:
         request = journey.request
         fallbacks = (replace(request.routing, model=MODELS[1]),) * self._rng.randrange(2)
         log = AttemptLog(ModelPlan(fallbacks))
@@ -242,7 +242,7 @@ def _key(served: Served) -> bytes:
     return served.key
 
 
-def find_violations(journeys: list[Journey]) -> Iterator[str]:
+def find_violations(journeys: list[RequestTrace]) -> Iterator[str]:
     """Yield each way in which a request has broken a promise."""
     for number, journey in enumerate(journeys):
         request = journey.request

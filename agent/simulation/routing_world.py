@@ -16,7 +16,7 @@ from agent.logic.routing.decisions.attempt_log import AttemptLog, Forward, Start
 from agent.logic.routing.decisions.choose import choose
 from agent.logic.routing.score import QUEUE_AT_FULL
 from agent.logic.routing.site_eligibility import RoutingRequest
-from agent.logic.routing.site_selection import Expected
+from agent.logic.routing.site_selection import ExpectedLatency
 from agent.simulation.simulated_site import SimulatedRequest, SimulatedSite
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange
 from agent.wire.membership_records import Served
@@ -159,7 +159,7 @@ class RoutingWorld:
         """Have the sender take note of how long the answer took."""
         home, site, service_ms = request.home, request.site, SERVICE_S * 1000
         idle_ms = self._trips_s[home][site] * 1000 + service_ms
-        sent = Expected(idle_ms, service_ms, request.own_before)
+        sent = ExpectedLatency(idle_ms, service_ms, request.own_before)
         took_ms = (now_s - request.begun_s) * 1000
         latency, name = self._sites[home].router.latency, self._names[site]
         latency.answered(name, KEY, sent, took_ms, now_s)

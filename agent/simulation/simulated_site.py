@@ -47,7 +47,7 @@ class _NoDemand:
 
 
 class SimulatedSite:
-    """See ``routing.decisions.routing_context.Situation``. Its world sets ``wait_s`` and ``under_way``."""
+    """See ``routing.decisions.routing_context.RoutingContext``. Its world sets ``wait_s`` and ``under_way``."""
 
     is_stopping = False
     rejoins_until = 0.0

@@ -14,7 +14,7 @@ class AuditHead(Struct):
     """Unix time by the site's own clock, milliseconds."""
 
 
-class Testimony(Struct):
+class SignedAuditHead(Struct):
     """A site's signed statement of where its audit log ends."""
 
     head: AuditHead
@@ -25,7 +25,7 @@ class Testimony(Struct):
 class Receipt(Struct):
     """Another site's signed confirmation that it has seen a testimony."""
 
-    testimony: Testimony
+    testimony: SignedAuditHead
     witness: Site
     seen_ms: Counter
     """Unix time by the witness's clock, milliseconds."""

@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 from agent.foundation.frozen_struct import Struct
 from agent.wire.limits import CHUNK_BYTES
-from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Name, Passport, Signature
+from agent.wire.membership_records import CertificateChain, Counter, Identifier, Jurisdictions, Name, Signature
 from agent.wire.messagepack_codec import AtMost, Range
 
 DESCRIPTION_BYTES_MAX: Final = 24 << 10
@@ -49,7 +49,7 @@ class SignedBackup(Struct):
 
     body: Annotated[bytes, AtMost(DESCRIPTION_BYTES_MAX)]
     signature: Signature
-    passport: Passport
+    passport: CertificateChain
 
 
 class HoldBackup(Struct):
@@ -66,7 +66,7 @@ class BackupProgress(Struct):
     received_bytes: Counter
 
 
-class BackupsWanted(Struct):
+class BackupsRequest(Struct):
     """Asks for the backups of the caller and of its former identities. The reply is ``BackupsHeld``."""
 
     reread: Identifier | None = None
@@ -81,7 +81,7 @@ class BackupsHeld(Struct):
     backups: Annotated[tuple[SignedBackup, ...], AtMost(BACKUPS_MAX)]
 
 
-class BackupPieceWanted(Struct):
+class BackupPieceRequest(Struct):
     """The reply is ``BackupPiece``."""
 
     digest: Identifier
@@ -100,5 +100,5 @@ class DropBackups(Struct):
     digests: Annotated[tuple[Identifier, ...], AtMost(BACKUPS_MAX)]
 
 
-BackupCall = HoldBackup | BackupsWanted | BackupPieceWanted | DropBackups
+BackupCall = HoldBackup | BackupsRequest | BackupPieceRequest | DropBackups
 BackupReply = BackupProgress | BackupsHeld | BackupPiece

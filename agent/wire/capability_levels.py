@@ -32,21 +32,21 @@ class Capability(IntEnum):
     SETTINGS = 5
     """It takes settings from the catalog."""
     PRIVACY = 6
-    """It reads a ``ProtectedJob``, and sends ``LetFetch`` when it aggregates."""
+    """It reads a ``ProtectedJob``, and sends ``AllowFetch`` when it aggregates."""
     STATISTICS = 7
-    """It answers ``StatisticsWanted``."""
+    """It answers ``StatisticsOfferRequest``."""
     QUESTIONS_OF_0_2 = 8
 
     # Release 0.3
     FINE_TREES = 9
     """It knows ``Trees.has_fine_bins`` and ``Trees.class_weights``."""
     STANDING_JOBS = 10
-    """It reads a ``StandingJob``, and takes a job's model through the rollout of its deployment."""
+    """It reads a ``ContinuousJob``, and takes a job's model through the rollout of its deployment."""
     QUESTIONS_OF_0_3 = 11
 
     # Release 0.4
     STANDING_TREES = 12
-    """It reads ``StandingTrees``."""
+    """It reads ``ContinuousTrees``."""
     SPARES_METERED = 13
     """It places replicas at metered sites last."""
     STANDBYS = 14

@@ -528,14 +528,14 @@ class ProtectedJob(Struct):
     job: Job
 
 
-class StandingJob(Struct):
+class ContinuousJob(Struct):
     """How a ``Job`` with ``repeat`` is packed, for the reasons of ``ProtectedJob`` (``Capability.STANDING_JOBS``)."""
 
     job: Job
 
 
-class StandingTrees(Struct):
-    """As ``StandingJob``, for trees: older sites would not begin each cycle with a new forest."""
+class ContinuousTrees(Struct):
+    """As ``ContinuousJob``, for trees: older sites would not begin each cycle with a new forest."""
 
     job: Job
 

@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal
 
 from agent.foundation.frozen_struct import Struct
 from agent.wire.limits import MEMBERS_MAX
-from agent.wire.membership_records import Identifier, Name, Passport
+from agent.wire.membership_records import CertificateChain, Identifier, Name
 from agent.wire.messagepack_codec import AtMost, Length, Range
 
 ORDER_ID_BYTES: Final = 12
@@ -86,7 +86,7 @@ class SignedStatement(Struct):
 
     body: bytes
     signature: Signature
-    passport: Passport
+    passport: CertificateChain
 
 
 class ErasureOrdered(Struct):
@@ -110,7 +110,7 @@ class ErasureRecords(Struct):
     statements: Annotated[tuple[SignedStatement, ...], AtMost(STATEMENTS_MAX)] = ()
 
 
-class OrdersWanted(Struct):
+class OrdersRequest(Struct):
     """Asks for ``ErasureRecords`` with these orders, or without any for an ``OrderList``."""
 
     ids: OrderIds = ()
@@ -127,7 +127,7 @@ class OrderList(Struct):
     """Since its start, the site has caught up with the orders of the fleet."""
 
 
-class SecretsWanted(Struct):
+class SecretsRequest(Struct):
     """A site asks this only for orders to which its settings consent."""
 
     ids: OrderIds
@@ -139,5 +139,5 @@ class OrderSecrets(Struct):
     secrets: Annotated[tuple[tuple[OrderId, Envelope], ...], AtMost(BATCH_MAX)] = field(repr=False)
 
 
-ErasureCall = ErasureOrdered | ErasureRecords | OrdersWanted | SecretsWanted
+ErasureCall = ErasureOrdered | ErasureRecords | OrdersRequest | SecretsRequest
 ErasureReply = ErasureRecords | OrderList | OrderSecrets

@@ -13,7 +13,7 @@ from agent.wire.documents.application import ApplicationEntry
 from agent.wire.documents.fallback import AFTER_S_MAX
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.history_points import Requests
-from agent.wire.limit_messages import CoordinatorUnheard, Grants, LimitReports, LimitsResumed, ReportsWanted
+from agent.wire.limit_messages import CoordinatorUnreachable, Grants, LimitReports, LimitsResumed, ReportsRequest
 from agent.wire.limits import DOCUMENTS_MAX, INVENTORY_MAX
 from agent.wire.membership_records import (
     INVENTORY_ENTRY_BYTES,
@@ -31,7 +31,13 @@ from agent.wire.model_kinds import KINDS, ONNX, ModelKind
 from agent.wire.origin import ORIGINS_MAX, Origin
 from agent.wire.placement_messages import DemandCounted, HostFound, NoHostFound
 from agent.wire.residency_matching import GROUPS_MAX, Group, RulesDigest
-from agent.wire.usage_records import UsageCounted, UsageReportAsked, UsageReportMade, UsageShutOut, UsageWanted
+from agent.wire.usage_records import (
+    UsageCounted,
+    UsageCountsRequest,
+    UsageReportAsked,
+    UsageReportMade,
+    UsageSiteRevoked,
+)
 from agent.wire.worker_messages import LivenessCheck, ModelKey, Pong, Text
 
 IdempotencyKey = Annotated[bytes, Length(16)]
@@ -439,7 +445,7 @@ class RelayEnded(Struct):
     bytes_back: Counter
 
 
-class RelayDoubted(Struct):
+class RelayProbeRequest(Struct):
     """A request hears nothing through this relay: probe it now."""
 
     site: Site
@@ -526,7 +532,7 @@ class AuditRecords(Struct):
     """Consecutive records, as in the file (``audit.write_ahead_journal_format``)."""
 
 
-class AuditRecordsWanted(Struct):
+class AuditRecordsRequest(Struct):
     """Somebody reads the audit log. The gateway sends its ``AuditRecords`` at once, and then returns this message."""
 
     call: Counter
@@ -558,7 +564,7 @@ class MetricsAsked(Struct):
     """Somebody reads the metrics; answered with ``ControlMetrics``."""
 
 
-class PeerKnown(Struct):
+class PeerHealth(Struct):
     """A site that failed requests recently, or was checked because its record says that it cannot be called."""
 
     site: Site
@@ -585,7 +591,7 @@ class FailingModel(Struct):
     """A request would probably fail there now, and none is due as its trial."""
 
 
-class PairKnown(Struct):
+class PeerModelLateness(Struct):
     """How late a site has recently answered requests for one model."""
 
     site: Site
@@ -601,7 +607,7 @@ class PairKnown(Struct):
 
 
 @read_only
-class LoadKnown:
+class PeerLoad:
     """What a site has said about one of its queues in its last answer."""
 
     site: Site
@@ -612,7 +618,7 @@ class LoadKnown:
     age_s: float
 
 
-class TextAsked(Struct):
+class LastTextRequest(Struct):
     """The last request to a language model that came to this site."""
 
     key: ModelKey
@@ -655,8 +661,8 @@ class Traffic(Struct):
     """Moving average of each local model's run time, microseconds."""
     wait_us: Counter = 0
     """Expected waiting time of a request here."""
-    peers: Annotated[tuple[PeerKnown, ...], AtMost(KNOWN_MAX)] = ()
-    pairs: Annotated[tuple[PairKnown, ...], AtMost(KNOWN_MAX)] = ()
+    peers: Annotated[tuple[PeerHealth, ...], AtMost(KNOWN_MAX)] = ()
+    pairs: Annotated[tuple[PeerModelLateness, ...], AtMost(KNOWN_MAX)] = ()
     in_flight_code: Counter = 0
     """Requests that the code of models answers or that wait for it."""
     own_queues: Annotated[tuple[ModelKey, ...], AtMost(DOCUMENTS_MAX)] = ()
@@ -667,8 +673,8 @@ class Traffic(Struct):
     counted: Annotated[tuple[Counted, ...], AtMost(KNOWN_MAX)] = ()
     token_times: Annotated[tuple[tuple[ModelKey, Counter, Counter], ...], AtMost(DOCUMENTS_MAX)] = ()
     """Microseconds that each language model here takes for a token of the prompt, and for one of the answer."""
-    texts: Annotated[tuple[TextAsked, ...], AtMost(KNOWN_MAX)] = ()
-    loads: Annotated[tuple[LoadKnown, ...], AtMost(KNOWN_MAX)] = ()
+    texts: Annotated[tuple[LastTextRequest, ...], AtMost(KNOWN_MAX)] = ()
+    loads: Annotated[tuple[PeerLoad, ...], AtMost(KNOWN_MAX)] = ()
     own_waits: Annotated[tuple[tuple[ModelKey, Counter], ...], AtMost(DOCUMENTS_MAX)] = ()
     """Expected waits of ``own_queues`` that ``service`` lacks (``GOSSIPED_LOAD_SITES_MAX``), microseconds."""
     demand: Annotated[tuple[tuple[ModelKey, Counter, bool], ...], AtMost(DOCUMENTS_MAX)] = ()
@@ -722,14 +728,14 @@ TO_GATEWAY = Tagged(
         18: GatewaySettings,
         19: MovableModels,
         20: CloseRelayed,
-        21: AuditRecordsWanted,
-        40: UsageWanted,
+        21: AuditRecordsRequest,
+        40: UsageCountsRequest,
         41: UsageReportMade,
-        42: UsageShutOut,
+        42: UsageSiteRevoked,
         50: Grants,
-        51: ReportsWanted,
+        51: ReportsRequest,
         52: LimitsResumed,
-        53: CoordinatorUnheard,
+        53: CoordinatorUnreachable,
         60: NoHostFound,
         61: HostFound,
     }
@@ -754,10 +760,10 @@ FROM_GATEWAY = Tagged(
         16: ViewInUse,
         17: DialAsked,
         18: RelayEnded,
-        19: RelayDoubted,
+        19: RelayProbeRequest,
         20: RequestsEnded,
         21: AuditRecords,
-        22: AuditRecordsWanted,
+        22: AuditRecordsRequest,
         40: UsageCounted,
         41: UsageReportAsked,
         50: LimitReports,

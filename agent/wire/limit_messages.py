@@ -139,7 +139,7 @@ class Grants(Struct):
     grants: Annotated[tuple[Grant, ...], AtMost(BATCH_MAX)]
 
 
-class ReportsWanted(Struct):
+class ReportsRequest(Struct):
     """Tells a site that its grants are outdated. It reports, and gives up its idle slots."""
 
     applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]
@@ -152,13 +152,13 @@ class LimitsResumed(Struct):
     reports: Annotated[tuple[LimitReport, ...], AtMost(BATCH_MAX)] = ()
 
 
-class CoordinatorUnheard(Struct):
+class CoordinatorUnreachable(Struct):
     """Tells a gateway that its reports will probably get no answer: the site does not hear their coordinator."""
 
     applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]
 
 
-class BalancesWanted(Struct):
+class BalancesRequest(Struct):
     """Asks a coordinator on behalf of an operator; it replies with ``Statements``."""
 
     applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]

@@ -2,7 +2,7 @@
 
 A ``SiteRecord`` is signed by the site it describes, an ``Accusation`` by the accuser, and both are
 passed on unchanged, so no site can speak for another. Jurisdiction, region, tier and roles are not
-here but in the certificate signed by an issuer (``Passport``).
+here but in the certificate signed by an issuer (``CertificateChain``).
 """
 
 from enum import IntEnum, IntFlag
@@ -112,7 +112,7 @@ class Stage(IntEnum):
     """It takes no part, because it cannot serve the version or its operator has unloaded it."""
 
 
-class Gate(IntEnum):
+class FailedCheck(IntEnum):
     """Which gate failed."""
 
     NONE = 0
@@ -161,7 +161,7 @@ class RolloutProgress(Struct):
     errors: Annotated[int, Range(0, 2**32 - 1)] = omitted(0)
     p99_ms: Annotated[int, Range(0, 2**32 - 1)] = omitted(0)
     """0: too few requests."""
-    gate: Gate = omitted(Gate.NONE)
+    gate: FailedCheck = omitted(FailedCheck.NONE)
     is_up: bool = omitted(False)
     """While the site tries a release of the agent: it has restarted with it, and serves again."""
     comparison: Comparison = omitted(Comparison.NONE)
@@ -199,7 +199,7 @@ class InventoryHead(Struct):
     """The latest changed entries, newest first."""
 
 
-class Closed(IntFlag):
+class InboundBlock(IntFlag):
     """Why others cannot call a site; any flag of a later version means that too."""
 
     MESH = 1
@@ -269,7 +269,7 @@ class SiteRecord(Struct):
     inventory: InventoryHead | None = omitted(None)
     """Set if there are more models than fit into ``serving``; older sites only see those."""
     closed: Annotated[int, Range(0, 255)] = omitted(0)
-    """Why others cannot call the site (``Closed``); 0: they can."""
+    """Why others cannot call the site (``InboundBlock``); 0: they can."""
     is_metered: bool = omitted(False)
     """Its traffic costs money, so others contact it only when they must."""
     sends_alerts: bool = omitted(False)
@@ -335,7 +335,7 @@ class Signed(Struct):
     signature: Signature
 
 
-class Passport(Struct):
+class CertificateChain(Struct):
     """A site's certificate chain (DER): the site's, its issuer's; the root is not included."""
 
     chain: Chain

@@ -9,15 +9,15 @@ import math
 from typing import Annotated, Literal
 
 from agent.foundation.frozen_struct import Struct
-from agent.wire.audit_witness_messages import Receipt, Testimony
+from agent.wire.audit_witness_messages import Receipt, SignedAuditHead
 from agent.wire.backup_messages import (
     BackupCall,
     BackupPiece,
-    BackupPieceWanted,
+    BackupPieceRequest,
     BackupProgress,
     BackupReply,
     BackupsHeld,
-    BackupsWanted,
+    BackupsRequest,
     DropBackups,
     HoldBackup,
 )
@@ -30,10 +30,10 @@ from agent.wire.erasure_messages import (
     ErasureReply,
     OrderList,
     OrderSecrets,
-    OrdersWanted,
-    SecretsWanted,
+    OrdersRequest,
+    SecretsRequest,
 )
-from agent.wire.limit_messages import BalancesWanted, Grants, LimitReports, ReportsWanted, Statements
+from agent.wire.limit_messages import BalancesRequest, Grants, LimitReports, ReportsRequest, Statements
 from agent.wire.limits import (
     ANSWER_BYTES_MAX,
     DOCUMENTS_MAX,
@@ -48,43 +48,49 @@ from agent.wire.limits import (
 )
 from agent.wire.membership_records import (
     INVENTORY_ENTRY_BYTES,
+    CertificateChain,
     Counter,
     Identifier,
     LoadPercent,
     Name,
-    Passport,
     Signed,
     Site,
 )
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged, omitted
 from agent.wire.placement_messages import (
     ClaimVerdicts,
-    CopyAnswer,
-    CopyClaims,
-    CopyWanted,
     DemandReferred,
     ModelsDeclined,
     PlacementCall,
     PlacementReply,
-    RecordTold,
-    RecordWanted,
+    RecordReply,
+    RecordRequest,
+    ReplicaClaims,
+    ReplicaReply,
+    ReplicaRequest,
 )
 from agent.wire.secure_sum_messages import (
     MaskedVector,
-    MaskWanted,
+    MaskRequest,
     SharesReleased,
-    SharesWanted,
-    SignatureWanted,
+    SharesRequest,
+    SignatureRequest,
     SumCall,
     SumKey,
     SumRefused,
     SumReply,
     SurvivorsSigned,
 )
-from agent.wire.spare_messages import FilesLost, SpareTaken, SpareWanted
-from agent.wire.statistics_messages import MaskedSums, MaskedSumsWanted, NoSumsYet, StatisticsOffer, StatisticsWanted
+from agent.wire.spare_messages import FilesLost, SpareRequest, SpareTaken
+from agent.wire.statistics_messages import (
+    MaskedSums,
+    MaskedSumsRequest,
+    NoSumsYet,
+    StatisticsOffer,
+    StatisticsOfferRequest,
+)
 from agent.wire.usage_records import KeepUsage, UsageKept
-from agent.wire.witness_record_messages import KeepNote, NoteKept
+from agent.wire.witness_record_messages import StoreWitnessRecord, WitnessRecordStored
 
 JobName = Annotated[str, AtMost(80)]
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
@@ -175,7 +181,7 @@ class TrustHeads(Struct):
 class Introduction(Struct):
     """A member's record, and the passport that proves its identity."""
 
-    passport: Passport
+    passport: CertificateChain
     """Its chain is empty if the receiver has it already."""
     record: Signed
 
@@ -478,7 +484,7 @@ class OfferReply(Struct):
 End = Literal["finished", "failed", "cancelled"]
 
 
-class Buried(Struct):
+class JobTombstone(Struct):
     """The job is over and deleted here except for this summary; see ``agent.logic.federation.state.tombstone``."""
 
     job: JobName
@@ -502,7 +508,7 @@ class Summand(Struct):
     added."""
 
 
-class LetFetch(Struct):
+class AllowFetch(Struct):
     """The aggregator names sites that average a part of the round, and may therefore fetch the receiver's update."""
 
     job: JobName
@@ -576,7 +582,7 @@ class Nominate(Struct):
     job: JobName
 
 
-class StandingWanted(Struct):
+class JobProgressRequest(Struct):
     """Asks a committee member how far the job is, and why it has no aggregator."""
 
     job: JobName
@@ -585,7 +591,7 @@ class StandingWanted(Struct):
 DECLINES_TOLD_MAX = 8
 
 
-class Standing(Struct):
+class JobProgressReply(Struct):
     """A job as one site sees it."""
 
     committed: Value | None
@@ -616,7 +622,7 @@ class HaveReply(Struct):
     held: Annotated[tuple[bool, ...], AtMost(256)]
 
 
-class IssuerKeyWanted(Struct):
+class IssuerKeyRequest(Struct):
     """An operator wants to make the receiver an issuer: create a key and return the request for it."""
 
 
@@ -626,10 +632,10 @@ class IssuerKeyOffer(Struct):
     request: Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)]
 
 
-class Testify(Struct):
+class WitnessRequest(Struct):
     """Asks the receiver to remember where the sender's audit log ends."""
 
-    testimony: Testimony
+    testimony: SignedAuditHead
 
 
 class Witnessed(Struct):
@@ -638,19 +644,19 @@ class Witnessed(Struct):
     receipt: Receipt
 
 
-class ReceiptWanted(Struct):
+class ReceiptRequest(Struct):
     """Asks where this site's audit log ended, as far as the receiver has witnessed it."""
 
     site: Site
 
 
-class ReceiptKnown(Struct):
+class ReceiptReply(Struct):
     """The latest testimony that this site has witnessed."""
 
     receipt: Receipt | None
 
 
-class InventoriesWanted(Struct):
+class InventoriesRequest(Struct):
     """Asks for the model lists of these sites."""
 
     sites: Annotated[tuple[Site, ...], AtMost(INVENTORIES_PER_CALL_MAX)]
@@ -663,14 +669,14 @@ class Inventory(Struct):
     packed: Annotated[bytes, AtMost(INVENTORY_ENTRY_BYTES * INVENTORY_MAX)]
 
 
-class ModelReasonWanted(Struct):
+class ModelReasonRequest(Struct):
     """Asks why the receiver does not serve a model that it should; answered by ``Declined`` with the reason."""
 
     key: Annotated[bytes, Length(8)]
     """See ``membership_records.Served``."""
 
 
-class CohortWanted(Struct):
+class CohortRequest(Struct):
     """Asks the aggregator who takes part in the job's open round; for display."""
 
     job: JobName
@@ -710,7 +716,7 @@ class DialedBack(Struct):
     """Result of ``DialBack``."""
 
     closed: Annotated[int, Range(0, 255)]
-    """Ports that could not be reached, as ``membership_records.Closed``."""
+    """Ports that could not be reached, as ``membership_records.InboundBlock``."""
     detail: Annotated[str, AtMost(400)]
     """The errors, for a person; empty if there were none."""
 
@@ -755,33 +761,33 @@ Call = (
     | Keep
     | Watch
     | Have
-    | IssuerKeyWanted
-    | Testify
-    | ReceiptWanted
+    | IssuerKeyRequest
+    | WitnessRequest
+    | ReceiptRequest
     | SumRange
-    | InventoriesWanted
+    | InventoriesRequest
     | DialBack
     | TakeOver
-    | ModelReasonWanted
-    | CohortWanted
+    | ModelReasonRequest
+    | CohortRequest
     | SiteAsked
-    | KeepNote
+    | StoreWitnessRecord
     | KeepUsage
     | BackupCall
-    | LetFetch
+    | AllowFetch
     | Volunteer
     | Nominate
-    | StandingWanted
-    | StatisticsWanted
-    | MaskedSumsWanted
+    | JobProgressRequest
+    | StatisticsOfferRequest
+    | MaskedSumsRequest
     | SumCall
     | ErasureCall
     | LimitReports
-    | ReportsWanted
-    | BalancesWanted
+    | ReportsRequest
+    | BalancesRequest
     | PlacementCall
-    | RecordWanted
-    | SpareWanted
+    | RecordRequest
+    | SpareRequest
     | FilesLost
 )
 Reply = (
@@ -792,21 +798,21 @@ Reply = (
     | Accepted
     | Conflict
     | ReadReply
-    | Standing
+    | JobProgressReply
     | NoticeReply
     | OfferReply
     | HaveReply
     | IssuerKeyOffer
     | Witnessed
-    | ReceiptKnown
-    | Buried
+    | ReceiptReply
+    | JobTombstone
     | RangeSummed
     | RangeNotSummed
     | Inventories
     | DialedBack
     | CohortReport
     | SiteAnswered
-    | NoteKept
+    | WitnessRecordStored
     | UsageKept
     | BackupReply
     | StatisticsOffer
@@ -817,7 +823,7 @@ Reply = (
     | ErasureReply
     | Statements
     | PlacementReply
-    | RecordTold
+    | RecordReply
     | SpareTaken
 )
 DerivesFrom = Literal["job", "itemized", "open to members", "no data"]
@@ -835,43 +841,43 @@ _CALLS: dict[int, tuple[type, DerivesFrom]] = {
     9: (Keep, "job"),
     10: (Watch, "open to members"),
     11: (Have, "open to members"),
-    12: (IssuerKeyWanted, "no data"),
-    13: (Testify, "open to members"),
-    14: (ReceiptWanted, "open to members"),
+    12: (IssuerKeyRequest, "no data"),
+    13: (WitnessRequest, "open to members"),
+    14: (ReceiptRequest, "open to members"),
     15: (SumRange, "job"),
-    16: (InventoriesWanted, "open to members"),
+    16: (InventoriesRequest, "open to members"),
     17: (DialBack, "no data"),
     18: (TakeOver, "no data"),
-    19: (ModelReasonWanted, "itemized"),
-    20: (CohortWanted, "job"),
+    19: (ModelReasonRequest, "itemized"),
+    20: (CohortRequest, "job"),
     21: (SiteAsked, "itemized"),
     35: (Nominate, "no data"),
-    36: (StandingWanted, "job"),
+    36: (JobProgressRequest, "job"),
     38: (Volunteer, "no data"),
-    47: (StatisticsWanted, "itemized"),
-    48: (MaskedSumsWanted, "itemized"),
-    49: (LetFetch, "no data"),
-    50: (MaskWanted, "job"),
-    51: (SignatureWanted, "job"),
-    52: (SharesWanted, "job"),
+    47: (StatisticsOfferRequest, "itemized"),
+    48: (MaskedSumsRequest, "itemized"),
+    49: (AllowFetch, "no data"),
+    50: (MaskRequest, "job"),
+    51: (SignatureRequest, "job"),
+    52: (SharesRequest, "job"),
     70: (KeepUsage, "open to members"),
     80: (LimitReports, "open to members"),
-    81: (ReportsWanted, "no data"),
-    82: (BalancesWanted, "itemized"),
+    81: (ReportsRequest, "no data"),
+    82: (BalancesRequest, "itemized"),
     90: (DemandReferred, "open to members"),
-    91: (CopyWanted, "open to members"),
-    92: (CopyClaims, "open to members"),
-    93: (RecordWanted, "open to members"),
+    91: (ReplicaRequest, "open to members"),
+    92: (ReplicaClaims, "open to members"),
+    93: (RecordRequest, "open to members"),
     94: (HoldBackup, "open to members"),
-    95: (BackupsWanted, "open to members"),
-    96: (BackupPieceWanted, "open to members"),
+    95: (BackupsRequest, "open to members"),
+    96: (BackupPieceRequest, "open to members"),
     97: (DropBackups, "no data"),
-    98: (KeepNote, "no data"),
-    104: (SpareWanted, "open to members"),
+    98: (StoreWitnessRecord, "no data"),
+    104: (SpareRequest, "open to members"),
     105: (FilesLost, "no data"),
     100: (ErasureOrdered, "open to members"),
-    101: (OrdersWanted, "no data"),
-    102: (SecretsWanted, "itemized"),
+    101: (OrdersRequest, "no data"),
+    102: (SecretsRequest, "itemized"),
     106: (ErasureRecords, "no data"),
 }
 CALLS = Tagged({tag: call for tag, (call, _) in _CALLS.items()})
@@ -890,15 +896,15 @@ REPLIES = Tagged(
         10: HaveReply,
         11: IssuerKeyOffer,
         12: Witnessed,
-        13: ReceiptKnown,
-        14: Buried,
+        13: ReceiptReply,
+        14: JobTombstone,
         15: RangeSummed,
         16: RangeNotSummed,
         17: Inventories,
         18: DialedBack,
         19: CohortReport,
         20: SiteAnswered,
-        35: Standing,
+        35: JobProgressReply,
         46: NoSumsYet,
         47: StatisticsOffer,
         48: MaskedSums,
@@ -910,13 +916,13 @@ REPLIES = Tagged(
         80: Grants,
         82: Statements,
         90: ModelsDeclined,
-        91: CopyAnswer,
+        91: ReplicaReply,
         92: ClaimVerdicts,
-        93: RecordTold,
+        93: RecordReply,
         94: BackupProgress,
         95: BackupsHeld,
         96: BackupPiece,
-        98: NoteKept,
+        98: WitnessRecordStored,
         104: SpareTaken,
         100: ErasureRecords,
         101: OrderList,

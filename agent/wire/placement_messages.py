@@ -110,8 +110,8 @@ class ModelsDeclined(Struct):
     models: Annotated[tuple[Name, ...], AtMost(ROWS_MAX)]
 
 
-class CopyWanted(Struct):
-    """Asks a site to take a model now. The reply is ``CopyAnswer``."""
+class ReplicaRequest(Struct):
+    """Asks a site to take a model now. The reply is ``ReplicaReply``."""
 
     model: Name
     is_awaited: bool
@@ -126,7 +126,7 @@ class CopyWanted(Struct):
     """It is to replace the sender's own copy (``agent.features.demand.logic.replica_handback``)."""
 
 
-class CopyAnswer(Struct):
+class ReplicaReply(Struct):
     """``later``: other models use its memory. ``full``: the model may have no further copy at any site."""
 
     verdict: Literal["accepted", "later", "never", "full"]
@@ -135,11 +135,11 @@ class CopyAnswer(Struct):
     """The site has the copy, and it answers."""
 
 
-class RecordWanted(Struct):
-    """Asks a site for its record, sooner than gossip would bring it. The reply is ``RecordTold``."""
+class RecordRequest(Struct):
+    """Asks a site for its record, sooner than gossip would bring it. The reply is ``RecordReply``."""
 
 
-class RecordTold(Struct):
+class RecordReply(Struct):
     """The site's own record."""
 
     record: Signed
@@ -168,7 +168,7 @@ class Claim(Struct):
     """The copy is too new to know its worth."""
 
 
-class CopyClaims(Struct):
+class ReplicaClaims(Struct):
     """Goes to the coordinator of these models. The reply is ``ClaimVerdicts``."""
 
     claims: Annotated[tuple[Claim, ...], AtMost(ROWS_MAX)]
@@ -184,5 +184,5 @@ class ClaimVerdicts(Struct):
     verdicts: Annotated[tuple[Verdict, ...], AtMost(ROWS_MAX)]
 
 
-PlacementCall = DemandReferred | CopyWanted | CopyClaims
-PlacementReply = ModelsDeclined | CopyAnswer | ClaimVerdicts
+PlacementCall = DemandReferred | ReplicaRequest | ReplicaClaims
+PlacementReply = ModelsDeclined | ReplicaReply | ClaimVerdicts

@@ -40,7 +40,7 @@ class AbsentSites(TypedDict):
     absent: NotRequired[list[str]]
 
 
-class LogWanted(TypedDict, total=False):
+class LogRequest(TypedDict, total=False):
     """``since`` is a Unix time, and ``after`` that of the last answer."""
 
     lines: int
@@ -54,7 +54,7 @@ class Settings(JsonObject):
     settings: Any
 
 
-class DrainWanted(TypedDict, total=False):
+class DrainRequest(TypedDict, total=False):
     """``keep``: a restart does not end the drain. Releases before 0.5 ignore it."""
 
     keep: bool
@@ -67,7 +67,7 @@ class Reloaded(JsonObject):
     needs_restart: Sequence[str]
 
 
-class RestartWanted(TypedDict, total=False):
+class RestartRequest(TypedDict, total=False):
     """``now`` overrides the maintenance window, and ``force`` also that others need the site."""
 
     force: bool
@@ -80,7 +80,7 @@ class Restarting(JsonObject):
     boot_epoch: int
 
 
-class HistoryWanted(TypedDict):
+class HistoryRequest(TypedDict):
     """An empty ``model`` means all models together."""
 
     period: str
@@ -94,7 +94,7 @@ class History(TypedDict):
     is_withheld: NotRequired[bool]
 
 
-class HoldingsWanted(TypedDict):
+class HoldingsRequest(TypedDict):
     """See ``agent.daemon.core.holdings.Change``."""
 
     operation: str
@@ -102,7 +102,7 @@ class HoldingsWanted(TypedDict):
     stream_models: dict[str, str]
 
 
-class MoveWanted(TypedDict, total=False):
+class MoveRequest(TypedDict, total=False):
     """Without arguments, the question is about the pending move."""
 
     region: str
@@ -128,7 +128,7 @@ class OpenAlerts(TypedDict):
     alerts: str
 
 
-class FlowsWanted(TypedDict):
+class FlowsRequest(TypedDict):
     """``since`` is a Unix time; the others select a receiver and a kind of data."""
 
     since: float
@@ -142,7 +142,7 @@ class AboutName(TypedDict):
     name: str
 
 
-class Passports(JsonObject):
+class CertificateChains(JsonObject):
     """Each is packed, in hexadecimal."""
 
     passports: list[str]
@@ -160,7 +160,7 @@ class AlarmEnded(JsonObject):
     was_alarm: bool
 
 
-class TokenWanted(TypedDict):
+class JoinTokenRequest(TypedDict):
     """What the new site's certificate will say."""
 
     name: str
@@ -179,7 +179,7 @@ class KnownIssuers(JsonObject):
     members: dict[str, int]
 
 
-class AdmissionsWanted(TypedDict, total=False):
+class AdmissionsRequest(TypedDict, total=False):
     """Both come from the last answer."""
 
     run: str
@@ -227,7 +227,7 @@ class SiteLabels(TypedDict):
     labels: list[str]
 
 
-class ModelWanted(TypedDict, total=False):
+class ModelQuery(TypedDict, total=False):
     """Without a name, the question is about all models."""
 
     model: str
@@ -266,7 +266,7 @@ class DatasetNames(TypedDict):
     names: list[str]
 
 
-class AccountWanted(TypedDict):
+class AccountRequest(TypedDict):
     """A job's id, and the name of its data set."""
 
     dataset: str
@@ -287,7 +287,7 @@ class JobAccount(TypedDict, total=False):
     is_in_doubt: bool
 
 
-class SpendingNote(TypedDict):
+class SpendingRecord(TypedDict):
     """See ``agent.features.privacy.daemon.budget_witnesses``."""
 
     site: str
@@ -298,7 +298,7 @@ class SpendingNote(TypedDict):
     rose: Mapping[str, float]
 
 
-class SuccessionWanted(TypedDict):
+class SuccessionRequest(TypedDict):
     """Whether the asked site has the data of ``site`` now."""
 
     site: str
@@ -311,19 +311,19 @@ class SettledSpending(JsonObject):
     spent: dict[str, float]
 
 
-class LearningWanted(TypedDict, total=False):
+class LearningRequest(TypedDict, total=False):
     """The data set whose history is wanted too."""
 
     history: str
 
 
-class StreamsWanted(TypedDict):
+class StreamsRequest(TypedDict):
     """Whether the asker can read null in the place of a withheld figure."""
 
     takes_null: bool
 
 
-class EventsWanted(TypedDict):
+class EventsRequest(TypedDict):
     """Without a ``stream``, the question is about all that read the source."""
 
     source: str

@@ -61,14 +61,14 @@ CHALLENGE = Question("challenge", types.Nothing, types.Challenge, "members", "no
 REPORT = Question("report", types.Nothing, types.Json, "members", "itemized", _SINCE_0_1)
 STATUS = Question("status", types.Nothing, Status, "admins", "itemized", _SINCE_0_1)
 DOCTOR = Question("doctor", types.Nothing, Checks, "admins", "itemized", _SINCE_0_1)
-LOG = Question("log", types.LogWanted, Log, "admins", "itemized", _SINCE_0_1)
-DRAIN = Question("drain", types.DrainWanted, Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
+LOG = Question("log", types.LogRequest, Log, "admins", "itemized", _SINCE_0_1)
+DRAIN = Question("drain", types.DrainRequest, Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
 UNDRAIN = Question("undrain", types.Nothing, Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
 RELOAD = Question("reload", types.Nothing, types.Reloaded, "admins", "no data", _SINCE_0_2, is_audited=True)
-RESTART = Question("restart", types.RestartWanted, types.Restarting, "admins", "no data", _SINCE_0_2, is_audited=True)
-HISTORY = Question("history", types.HistoryWanted, types.History, "members", "itemized", _SINCE_0_2)
-SITE_MOVE = Question("move", types.MoveWanted, MoveEffects, "members", "itemized", _SINCE_0_3)
-HOLDINGS = Question("holdings", types.HoldingsWanted, SiteHoldings, "members", "itemized", _SINCE_0_4)
+RESTART = Question("restart", types.RestartRequest, types.Restarting, "admins", "no data", _SINCE_0_2, is_audited=True)
+HISTORY = Question("history", types.HistoryRequest, types.History, "members", "itemized", _SINCE_0_2)
+SITE_MOVE = Question("move", types.MoveRequest, MoveEffects, "members", "itemized", _SINCE_0_3)
+HOLDINGS = Question("holdings", types.HoldingsRequest, SiteHoldings, "members", "itemized", _SINCE_0_4)
 LAST_BACKUP = Question("last-backup", types.AbsentSites, LastBackup, "members", "open to members", Capability.RECOVERY)
 
 # Settings
@@ -83,20 +83,20 @@ TELL_OPERATOR = Question("tell-operator", types.AlertMessage, types.Nothing, "me
 STILL_WRONG = Question("still-wrong", types.OpenAlerts, types.Nothing, "members", "itemized", _SINCE_0_2)
 
 # The audit log is about what has left the site, and admins anywhere must be able to check that.
-DATA_FLOWS = Question("data-flows", types.FlowsWanted, Flows, "admins", "open to members", _SINCE_0_1)
+DATA_FLOWS = Question("data-flows", types.FlowsRequest, Flows, "admins", "open to members", _SINCE_0_1)
 ACCEPT_AUDIT_LOG = Question(
     "accept-audit-log", types.AboutSite, types.AlarmEnded, "admins", "no data", _SINCE_0_1, is_audited=True
 )
 
 # Certificates
-TOKEN = Question("token", types.TokenWanted, CreatedToken, "admins", "no data", _SINCE_0_2, is_audited=True)
+TOKEN = Question("token", types.JoinTokenRequest, CreatedToken, "admins", "no data", _SINCE_0_2, is_audited=True)
 RENEW = Question("renew", types.Nothing, Certificate, "admins", "no data", _SINCE_0_3, is_audited=True)
 SYNC_CERTIFICATES = Question("sync-certificates", types.Nothing, types.KnownIssuers, "admins", "no data", _SINCE_0_3)
-NAMESAKES = Question("namesakes", types.AboutName, types.Passports, "members", "no data", Capability.RECOVERY)
+NAMESAKES = Question("namesakes", types.AboutName, types.CertificateChains, "members", "no data", Capability.RECOVERY)
 LOGIN_ADDRESS = Question("login-address", types.Nothing, types.LoginAddress, "members", "no data", Capability.LOGINS)
 
 # Enrolment. Only admins see waiting machines, because with a serial number a thief of the key could pose as one.
-ADMISSIONS = Question("admissions", types.AdmissionsWanted, types.AdmissionsPage, "members", "no data", _SINCE_0_2)
+ADMISSIONS = Question("admissions", types.AdmissionsRequest, types.AdmissionsPage, "members", "no data", _SINCE_0_2)
 ENROLLED = Question("enrolled", types.Nothing, types.KeyUses, "members", "no data", _SINCE_0_2)
 WAITING = Question("waiting", types.Nothing, Machines, "admins", "no data", _SINCE_0_2)
 ACCEPT = Question("accept", types.MachineChoice, MachineDecided, "admins", "no data", _SINCE_0_2, is_audited=True)
@@ -104,7 +104,7 @@ REJECT = Question("reject", types.MachineChoice, MachineDecided, "admins", "no d
 COPY_ADMISSIONS = Question("copy-admissions", types.Nothing, types.AdmissionsCopied, "admins", "no data", _SINCE_0_3)
 
 # Models. The last two answer by MODEL:VERSION.
-MODEL_REQUESTS = Question("model-requests", types.ModelWanted, ModelRequests, "members", "load", _SINCE_0_1)
+MODEL_REQUESTS = Question("model-requests", types.ModelQuery, ModelRequests, "members", "load", _SINCE_0_1)
 ACCURACY_READINESS = Question(
     "accuracy-readiness",
     types.AccuracyTest,
@@ -113,7 +113,7 @@ ACCURACY_READINESS = Question(
     "open to members",
     Capability.MEASURED_CONDITIONS,
 )
-PLACEMENT = Question("placement", types.ModelWanted, Placements, "members", "load", Capability.DEMAND)
+PLACEMENT = Question("placement", types.ModelQuery, Placements, "members", "load", Capability.DEMAND)
 DOWNLOADS = Question("downloads", types.Nothing, SiteDownloads, "members", "no data", _SINCE_0_4)
 ROLLOUT_REASONS = Question("rollout-reasons", types.Nothing, dict[str, str], "members", "open to members", _SINCE_0_4)
 VERDICTS = Question("verdicts", types.Nothing, types.Json, "members", "itemized", _SINCE_0_4)
@@ -130,14 +130,14 @@ JOB_READINESS = Question(
     "job-readiness", types.DraftedJob, types.JobReadiness, "members", "no data", Capability.MOVED_CLASSES
 )
 PRIVACY_ACCOUNT = Question(
-    "privacy-account", types.AccountWanted, types.JobAccount, "members", "open to members", _SINCE_0_2
+    "privacy-account", types.AccountRequest, types.JobAccount, "members", "open to members", _SINCE_0_2
 )
 PRIVACY_SPENDING = Question(
-    "privacy-spending", types.SpendingNote, types.Json, "members", "open to members", _SINCE_0_4
+    "privacy-spending", types.SpendingRecord, types.Json, "members", "open to members", _SINCE_0_4
 )
 PRIVACY_SUCCESSION = Question(
     "privacy-succession",
-    types.SuccessionWanted,
+    types.SuccessionRequest,
     types.SettledSpending,
     "admins",
     "open to members",
@@ -146,12 +146,12 @@ PRIVACY_SUCCESSION = Question(
 )
 
 # Learning and streams. For samples and sources, the asked site's [remote_access] decides as well.
-LEARNING = Question("learning", types.LearningWanted, LearningReport, "members", "itemized", _SINCE_0_3)
+LEARNING = Question("learning", types.LearningRequest, LearningReport, "members", "itemized", _SINCE_0_3)
 PERSON_DATASETS = Question("person-datasets", types.Nothing, PersonDatasets, "members", "no data", Capability.RECOVERY)
 SAMPLES = Question("samples", types.Json, types.Json, "members", "itemized", _SINCE_0_4)
-STREAMS = Question("streams", types.StreamsWanted, SiteStreams, "members", "itemized", _SINCE_0_3)
+STREAMS = Question("streams", types.StreamsRequest, SiteStreams, "members", "itemized", _SINCE_0_3)
 COUNTS = Question("counts", types.Json, CountPage, "members", "itemized", _SINCE_0_4)
-LATEST_EVENTS = Question("latest-events", types.EventsWanted, LatestEvents, "members", "itemized", _SINCE_0_4)
+LATEST_EVENTS = Question("latest-events", types.EventsRequest, LatestEvents, "members", "itemized", _SINCE_0_4)
 SOURCE = Question("source", types.Json, types.Json, "members", "itemized", _SINCE_0_4)
 
 QUESTIONS: Final[Mapping[str, Question[Any, Any]]] = {

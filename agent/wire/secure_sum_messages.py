@@ -69,7 +69,7 @@ class SumCohort:
         return max(self.threshold, self.colluders + 2, self.sites_min)
 
 
-class MaskWanted(Struct):
+class MaskRequest(Struct):
     """Asks a site of the cohort to mask its vector. The reply comes when it is done; a repeated call gets the same."""
 
     job: SumName
@@ -87,7 +87,7 @@ class MaskedVector(Struct):
     """The site signs no fewer survivors; 0: as the cohort says. Older aggregators ignore it."""
 
 
-class SignatureWanted(Struct):
+class SignatureRequest(Struct):
     """Asks a site of the cohort to sign that these are the survivors; it does so for one set only."""
 
     job: SumName
@@ -104,7 +104,7 @@ class SurvivorsSigned(Struct):
     signature: Signature
 
 
-class SharesWanted(Struct):
+class SharesRequest(Struct):
     """Asks a site of the cohort for the shares that unmask the sum of these survivors."""
 
     job: SumName
@@ -128,5 +128,5 @@ class SumRefused(Struct):
     """If the site refuses because it may have been in another sum: the last round in which that may have happened."""
 
 
-SumCall = MaskWanted | SignatureWanted | SharesWanted
+SumCall = MaskRequest | SignatureRequest | SharesRequest
 SumReply = MaskedVector | SurvivorsSigned | SharesReleased | SumRefused

@@ -4,7 +4,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Name
 
 
-class SpareWanted(Struct):
+class SpareRequest(Struct):
     """Asks a site to keep the files of a version, and again for its progress. ``SpareTaken`` or ``Declined``."""
 
     model: Name

@@ -27,7 +27,7 @@ PARTS_MAX: Final = 24_000
 """Most parts in one sum; their counts then fill a row."""
 
 
-class StatisticsWanted(Struct):
+class StatisticsOfferRequest(Struct):
     """Asks the receiver to read its data; answered by ``StatisticsOffer``, ``NoSumsYet`` or ``Declined``."""
 
     request: Annotated[str, AtMost(REQUEST_CHARS_MAX)]
@@ -120,7 +120,7 @@ class StatisticsCohort(Struct):
     """Their columns; equal lists only once."""
 
 
-class MaskedSumsWanted(Struct):
+class MaskedSumsRequest(Struct):
     """Asks a site that has made an offer for its row of one sum; answered by ``MaskedSums`` or ``Declined``."""
 
     request: Annotated[bytes, Length(32)]

@@ -124,7 +124,7 @@ class UsageKept(Struct):
     sequences: Annotated[tuple[Counter, ...], AtMost(LEDGERS_MAX)]
 
 
-class LedgersWanted(Struct):
+class LedgersRequest(Struct):
     """The arguments of ``usage-ledgers``."""
 
     query: Parameters
@@ -154,7 +154,7 @@ class LedgerList(Struct):
     """Of any time, because one may correct another."""
 
 
-class SumsWanted(Struct):
+class UsageSumsRequest(Struct):
     """The arguments of ``usage-sums``."""
 
     query: Parameters
@@ -175,13 +175,13 @@ class UsageCounted(Struct):
     rows: tuple[tuple[Labels | None, RowKey, Figures], ...]
     """None stands for labels beyond ``RESTRICTIONS_MAX``."""
     call: Counter = 0
-    """Of the ``UsageWanted`` that it answers."""
+    """Of the ``UsageCountsRequest`` that it answers."""
     under_way: Counter = 0
     """With ``call``: the requests that began before the site was closed, and are not counted yet."""
     has_unreported_quotas: bool = False
 
 
-class UsageWanted(Struct):
+class UsageCountsRequest(Struct):
     """Control process to gateway: send ``UsageCounted`` now, because a report is being made."""
 
     call: Counter
@@ -189,7 +189,7 @@ class UsageWanted(Struct):
     """The drained site is about to be retired; see ``UsageCounts.is_closed``."""
 
 
-class UsageShutOut(Struct):
+class UsageSiteRevoked(Struct):
     """Control process to gateway: whether the members refuse this site as revoked; its trust log may lack that."""
 
     is_shut_out: bool

@@ -24,7 +24,7 @@ class NamedPart(Struct):
     content: Annotated[bytes, AtMost(PART_BYTES_MAX)]
 
 
-class Note(Struct):
+class WitnessRecord(Struct):
     """The content of a sealed note, which only its site can read."""
 
     version: Counter
@@ -37,7 +37,7 @@ class Note(Struct):
         return next((part.content for part in self.parts if part.name == name), b"")
 
 
-class KeepNote(Struct):
+class StoreWitnessRecord(Struct):
     """Replaces the sender's note, unless the witness has one that the sender has not merged."""
 
     address: Identifier
@@ -47,7 +47,7 @@ class KeepNote(Struct):
     """Empty: the sender only asks."""
 
 
-class NoteKept(Struct):
+class WitnessRecordStored(Struct):
     """The witness's answer. If ``unmerged`` is empty, the sender's note is on its disk."""
 
     unmerged: SealedBytes

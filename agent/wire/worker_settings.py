@@ -112,7 +112,7 @@ class LanguageSettings(Struct):
 
 
 class ServerTimeouts(Struct):
-    """As ``TimeoutsPart`` of the configuration."""
+    """As ``TimeoutsSection`` of the configuration."""
 
     first_token_s: float = 90.0
     prompt_tokens_per_s: float = 20.0

@@ -33,9 +33,9 @@ from agent.wire.catalog_documents import Release, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import (
     STATEMENTS,
+    CertificateChain,
     Endpoint,
     Feature,
-    Passport,
     RolloutProgress,
     Served,
     Signed,
@@ -144,5 +144,5 @@ class LargeFleet:
             features=int(Feature.ONE_PORT | Feature.RELAY),
         )
         body = STATEMENTS.pack(record)
-        passport = Passport((issue_site(issuer, key.public_key(), claims, NOW), issuer.certificate))
+        passport = CertificateChain((issue_site(issuer, key.public_key(), claims, NOW), issuer.certificate))
         return Introduction(passport, Signed(body, key.sign(body)))

@@ -31,13 +31,13 @@ from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import Genesis
 from agent.logic.identity.trust_log_signing import sign_entry
-from agent.logic.membership.events import Heard, Introduced, SendGossip, SwimEvent, SyncEnded, SyncWith
+from agent.logic.membership.events import GossipReceived, Introduced, SendGossip, SwimEvent, SyncEnded, SyncWith
 from agent.logic.membership.gossip_paths import GossipPaths
 from agent.logic.membership.settings import Settings
 from agent.logic.membership.swim import Swim
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PACKET_BYTES_MAX
-from agent.wire.membership_records import Endpoint, Passport, Served, SiteRecord
+from agent.wire.membership_records import CertificateChain, Endpoint, Served, SiteRecord
 
 NOW = datetime(2026, 5, 1, 12, 0, tzinfo=UTC)
 DELAY_S = 0.001
@@ -63,7 +63,7 @@ class Townsman:
     name: str
     site: SiteId
     private: Ed25519PrivateKey
-    passport: Passport
+    passport: CertificateChain
     identities: KnownIdentities
     signer: RecordingNotary
     sealer: Sealer
@@ -129,7 +129,7 @@ class Town:
             return 0 if member is None else member.record.boot_epoch
 
         sealer = Sealer(site, gossip, 1, identities.gossip_key, epoch_of, identities.resolve)
-        passport = Passport((leaf, self._issuer.certificate))
+        passport = CertificateChain((leaf, self._issuer.certificate))
         return Townsman(name, site, private, passport, identities, signer, sealer, swim)
 
     def named(self, name: str) -> Townsman:
@@ -165,7 +165,7 @@ class Town:
         """A datagram arrives."""
         one = self.sites[target]
         if (found := one.open(packet)) is not None:
-            self.step(one, Heard(*found))
+            self.step(one, GossipReceived(*found))
 
     def _sync(self, one: Townsman, site: SiteId) -> None:
         other = self.sites[site]
@@ -327,7 +327,7 @@ def outside_attack(town: Town, victim: Townsman, packets: Iterator[bytes], numbe
             continue
         if found is not None:
             outcome.opened += 1
-            town.step(victim, Heard(*found))
+            town.step(victim, GossipReceived(*found))
     outcome.raised += victim.errors
     outcome.has_changed = town.beliefs(victim) != before
     assert victim.dropped - counted + outcome.opened + len(outcome.raised) == number

@@ -10,7 +10,7 @@ from mesh_forger import Town, Townsman
 
 from agent.foundation.ids import SiteId
 from agent.logic.identity.gossip_encryption import BODY_BYTES_MAX
-from agent.logic.membership.events import Heard
+from agent.logic.membership.events import GossipReceived
 from agent.wire.gossip import GOSSIP, Ack, Gossip, GossipMessage, Nack, Ping, PingRequest
 from agent.wire.limits import RUMOR_BYTES_MAX
 from agent.wire.membership_records import STATEMENTS, Accusation, Endpoint, Served, Signed, SiteRecord
@@ -241,7 +241,7 @@ def inside_attack(town: Town, number: int, *, batch: int = 500) -> Betrayal:
         message = victim.open(insider.sealer.seal(victim.site, next(made)))
         if message is not None:
             found.opened += 1
-            town.step(victim, Heard(*message))
+            town.step(victim, GossipReceived(*message))
         if done % batch == batch - 1:
             town.run(0.05)
             _look(town, found)

@@ -12,13 +12,13 @@ from daemon_cluster import Daemon, check_not_failed, found, make_member, running
 
 BEFORE_SURVIVORS = {
     "Train+Keep": "the committee stores the cohort",
-    "MaskWanted": "sites mask",
+    "MaskRequest": "sites mask",
     "AddEnvelopes": "it adds",
     "AddEnvelopes+Keep": "the committee stores the masked sum",
 }
 AFTER_SURVIVORS = {
-    "SignatureWanted": "sites sign the survivors",
-    "SharesWanted": "sites release shares",
+    "SignatureRequest": "sites sign the survivors",
+    "SharesRequest": "sites release shares",
     "Unmask": "it unmasks",
     "Unmask+Keep": "the committee stores the result",
 }

@@ -5,7 +5,7 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agent.logic.membership.events import Heard, Introduced
+from agent.logic.membership.events import GossipReceived, Introduced
 from agent.logic.membership.settings import Settings
 from agent.logic.membership.swim import Swim
 from agent.wire.gossip import Gossip
@@ -51,7 +51,7 @@ def test_records_heard_in_any_order_end_in_the_same_belief(
     for order in (heard, shuffled):
         swim = machine()
         for index, statement in enumerate(order):
-            swim.step(Heard(site("a"), Gossip((signed(statement),))), 0.001 * (index + 1))
+            swim.step(GossipReceived(site("a"), Gossip((signed(statement),))), 0.001 * (index + 1))
         ends.append({member.site: member.record for member in swim.members().values()})
     assert ends[0] == ends[1]
 
@@ -61,7 +61,7 @@ def test_records_heard_in_any_order_end_in_the_same_belief(
 def test_no_bytes_can_hurt(pairs: list[tuple[bytes, bytes]]) -> None:
     swim = machine()
     before = dict(swim.members())
-    swim.step(Heard(site("a"), Gossip(tuple(Signed(*pair) for pair in pairs))), 0.1)
+    swim.step(GossipReceived(site("a"), Gossip(tuple(Signed(*pair) for pair in pairs))), 0.1)
     assert {m.site: m.state for m in before.values()} == {m.site: m.state for m in swim.members().values()}
 
 
@@ -72,6 +72,6 @@ def test_statements_with_wrong_signatures_change_nothing(heard: list[SiteRecord 
     before = dict(swim.members())
     forged = tuple(Signed(signed(statement).body, bytes(64)) for statement in heard)
     for index, statement in enumerate(forged):
-        swim.step(Heard(site("a"), Gossip((statement,))), 0.001 * (index + 1))
+        swim.step(GossipReceived(site("a"), Gossip((statement,))), 0.001 * (index + 1))
     after = swim.members()
     assert {s: (m.state, m.record) for s, m in before.items()} == {s: (m.state, m.record) for s, m in after.items()}

@@ -20,7 +20,7 @@ from agent.logic.identity.trust_log import TrustLog
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gossip import GOSSIP
 from agent.wire.limits import PACKET_BYTES_MAX, PROTOCOL_VERSION, RUMOR_BYTES_MAX
-from agent.wire.membership_records import STATEMENTS, Passport
+from agent.wire.membership_records import STATEMENTS, CertificateChain
 from agent.wire.mesh_calls import CALLS, REPLIES
 from agent.wire.messagepack_codec import unpack
 
@@ -63,7 +63,7 @@ def roll_of(told: Any) -> KnownIdentities:
     identities = KnownIdentities(bytes.fromhex(told["root"]), log)
     for site in told["sites"]:
         chain = tuple(bytes.fromhex(text) for text in site["passport"][0])
-        identities.admit(Passport(chain), datetime.fromisoformat(told["now"]))
+        identities.admit(CertificateChain(chain), datetime.fromisoformat(told["now"]))
     return identities
 
 

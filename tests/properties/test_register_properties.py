@@ -12,7 +12,7 @@ from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.logic.election.acceptor import Acceptor, PersistThenReply
 from agent.logic.election.candidate_order import Candidate, claim_order
-from agent.logic.election.committee_selection import Seat, choose_committee
+from agent.logic.election.committee_selection import CommitteeCandidate, choose_committee
 from agent.logic.election.proposer import Ask, Decided, Outcome, Proposer, RegisterEffect, Replied
 from tests.effort import portion
 
@@ -159,7 +159,7 @@ def test_a_claim_order_depends_on_its_members_only(capacities: dict[SiteId, floa
     rng=st.randoms(use_true_random=False),
 )
 def test_a_committee_is_odd_within_bounds_and_spread_as_far_as_it_goes(places: dict[SiteId, str], rng: Rng) -> None:
-    seats = [Seat(site, region, "edge") for site, region in places.items()]
+    seats = [CommitteeCandidate(site, region, "edge") for site, region in places.items()]
     chosen = choose_committee(JOB, seats)
     rng.shuffle(seats)
     assert choose_committee(JOB, seats) == chosen

@@ -31,7 +31,7 @@ from agent.logic.identity.trust_log_signing import sign_entry, sign_revocation
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gossip import GOSSIP, Ack, Gossip, Nack, Ping, PingRequest
 from agent.wire.limits import PROTOCOL_VERSION
-from agent.wire.membership_records import STATEMENTS, Accusation, Endpoint, Passport, Served, Signed, SiteRecord
+from agent.wire.membership_records import STATEMENTS, Accusation, CertificateChain, Endpoint, Served, Signed, SiteRecord
 from agent.wire.mesh_calls import CALLS, REPLIES, Introduction, MemberHead, Push, SyncReply, SyncRequest
 from agent.wire.messagepack_codec import AtMost, Length, Range, pack
 
@@ -93,7 +93,7 @@ def main() -> None:
         public = X25519PrivateKey.from_private_bytes(gossip).public_key().public_bytes_raw()
         key = Ed25519PrivateKey.from_private_bytes(private)
         claims = Claims(cluster, name, "north", "edge", "DE", ("member",), public)
-        passport = Passport((issue_site(issuer, key.public_key(), claims, NOW), issuer.certificate))
+        passport = CertificateChain((issue_site(issuer, key.public_key(), claims, NOW), issuer.certificate))
         record = SiteRecord(
             site_id(key.public_key()),
             (BOOT << 32) + 5,

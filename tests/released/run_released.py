@@ -57,6 +57,7 @@ MOVED_IMPORTS = {
     ),
 }
 MOVED_MODULES = HERE / "moved_modules.txt"
+RENAMED_CLASSES = HERE / "renamed_classes.txt"
 
 
 def run_git(*words: str) -> bytes:
@@ -114,6 +115,25 @@ def follow_moved_imports(tree: Path) -> None:
                 test.write_text(text.replace(former, present))
 
 
+def read_renamed_classes() -> list[list[str]]:
+    """Return the present module, the former name and the present name of each renamed class."""
+    return [line.split() for line in RENAMED_CLASSES.read_text().splitlines() if not line.startswith("#")]
+
+
+def follow_renamed_classes(tree: Path) -> None:
+    """Let the release's tests import each renamed class under its former name."""
+    renames = []
+    for module, former, present in read_renamed_classes():
+        source = tree / f"{module.replace('.', '/')}.py"
+        if source.exists() and re.search(rf"class {present}\b", source.read_text()):  # or else an older program
+            renames.append((module, former, present))
+    for file in (tree / "tests").rglob("*.py"):
+        text = file.read_text()
+        for module, former, present in renames:
+            text = import_under_former_name(text, module, former, present)
+        file.write_text(text)
+
+
 def build_tree(release: str, program: Path, tree: Path) -> None:
     """Make a checkout of the release that has another program in place of its own."""
     extract(release, tree, ".", *(f":(exclude){name}" for name in PROGRAM))
@@ -121,6 +141,7 @@ def build_tree(release: str, program: Path, tree: Path) -> None:
         shutil.copytree(program / name, tree / name)
     follow_moved_modules(tree)
     follow_moved_imports(tree)
+    follow_renamed_classes(tree)
     compileall.compile_dir(tree / "agent", quiet=1)
     for name in (".cache", ".venv"):
         (tree / name).symlink_to(ROOT / name)

@@ -15,8 +15,8 @@ from agent.logic.membership.settings import Settings
 from agent.logic.membership.swim import Swim
 from agent.logic.membership.sync_schedule import SyncPlan
 from agent.simulation.membership_chaos import MembershipUnderTest
-from agent.simulation.membership_encrypted_world import LinkedSealer, RevokingNotary, SealedWorld
-from agent.simulation.membership_world import FakeNotary, MembershipSite
+from agent.simulation.membership_encrypted_world import LinkedSealer, RevokingSigner, SealedWorld
+from agent.simulation.membership_world import FakeSigner, MembershipSite
 from agent.wire.membership_records import Accusation, Signed, SiteRecord
 
 
@@ -65,7 +65,7 @@ class AddressBeliever(SealedWorld):
 
 
 # --- keys ----------------------------------------------------------------------------------------
-class Credulous(RevokingNotary):
+class Credulous(RevokingSigner):
     """Checks no signature."""
 
     def is_signed_by(self, site: SiteId, body: bytes, signature: bytes) -> bool:
@@ -73,18 +73,18 @@ class Credulous(RevokingNotary):
         return site in self._known and site not in self._revoked
 
 
-class AnyMember(RevokingNotary):
+class AnyMember(RevokingSigner):
     """Checks that some member has signed, not which: one member can speak for another."""
 
     def is_signed_by(self, site: SiteId, body: bytes, signature: bytes) -> bool:
         return any(super(AnyMember, self).is_signed_by(o, body, signature) for o in (site, *self._known))
 
 
-class Forgiving(RevokingNotary):
+class Forgiving(RevokingSigner):
     """Believes revoked keys."""
 
     def is_signed_by(self, site: SiteId, body: bytes, signature: bytes) -> bool:
-        return FakeNotary.is_signed_by(self, site, body, signature)
+        return FakeSigner.is_signed_by(self, site, body, signature)
 
 
 class ForgivingWorld(SealedWorld):

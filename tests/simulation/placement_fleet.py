@@ -2,8 +2,8 @@
 
 import numpy as np
 
-from agent.features.demand.logic.environment import Terms
-from agent.features.demand.logic.events import GiveUp, Respond, Send, Take
+from agent.features.demand.logic.environment import ScalingSpec
+from agent.features.demand.logic.events import EvictReplica, LoadReplica, Respond, Send
 from agent.features.demand.logic.explanation import explain
 from agent.simulation.placement.gateways import Batch
 from agent.simulation.placement.topology import RTT_S_PER_KM, SiteSpec
@@ -16,7 +16,7 @@ GB = 10**9
 
 
 def model(size_bytes=100 * MB, replicas_min=1, replicas_max=100, idle_s=3600.0):
-    return Terms(replicas_min, replicas_max, idle_s, size_bytes, size_bytes)
+    return ScalingSpec(replicas_min, replicas_max, idle_s, size_bytes, size_bytes)
 
 
 def core(room_bytes=100 * GB, **options):
@@ -68,11 +68,11 @@ class Fleet(PlacementWorld):
 
     def _check(self, site, effect):
         match effect:
-            case Take(name):
+            case LoadReplica(name):
                 assert sum(self.terms[held].memory_bytes for held in (*site.ready, *site.arriving)) <= site.room_bytes
                 assert name not in site.excluded | site.ready
                 self.most_copies[name] = max(self.most_copies[name], len(self.copies(name)))
-            case GiveUp(name):
+            case EvictReplica(name):
                 assert name not in site.pinned
             case Send(receiver, message):
                 self.sent.append((site.spec.name, site.name_of(receiver), message))

@@ -18,7 +18,7 @@ from agent.logic.federation.committee_repair import CommitteeChange
 from agent.logic.federation.inclusion_audit import _chain
 from agent.logic.federation.rounds.aggregator import EMPTY_SAMPLED_ROUNDS_MAX, Aggregator
 from agent.logic.federation.rounds.participant import Participant
-from agent.logic.federation.rounds.sampling import Seats
+from agent.logic.federation.rounds.sampling import RoundSample
 from agent.logic.federation.state import events
 from agent.logic.federation.state.events import JobEffect
 from agent.logic.federation.state.job_register_transitions import Contributions, JobValue
@@ -144,13 +144,13 @@ def step_of(site: JobSite, effect: JobEffect, rounds: int = 0) -> str:
 @pytest.mark.parametrize(
     "step",
     [
-        "masking MaskWanted",
+        "masking MaskRequest",
         "masking FetchBlob",
         "masking AddMasked",
         "masking Keep",
         "masking Prepare",
-        "opening SignatureWanted",
-        "opening SharesWanted",
+        "opening SignatureRequest",
+        "opening SharesRequest",
         "opening Unmask",
         "opening Keep",
         "opening Accept",
@@ -189,13 +189,13 @@ def losing(step: str, sites: int, *, is_revoked: bool = False) -> JobReport:
 
 
 def test_a_sum_goes_on_without_dropouts_and_names_them() -> None:
-    first, _ = rounds_of(losing("masking MaskWanted", 2))
+    first, _ = rounds_of(losing("masking MaskRequest", 2))
     assert len(first.entries) == 5
     assert ["dropped out of the secure aggregation" in omission.reason for omission in first.left_out] == [True] * 2
 
 
 def test_a_cohort_that_loses_its_threshold_ends_in_an_empty_round() -> None:
-    report = losing("masking MaskWanted", 3)
+    report = losing("masking MaskRequest", 3)
     assert report.violations == []
     first, second = rounds_of(report)
     assert (first.entries, first.parameters, len(first.left_out)) == ((), first.base, 7)
@@ -203,9 +203,9 @@ def test_a_cohort_that_loses_its_threshold_ends_in_an_empty_round() -> None:
 
 
 def test_a_sum_with_survivors_is_never_replaced_by_another() -> None:
-    waiting = last_value(losing("opening SignatureWanted", 3).evidence)
+    waiting = last_value(losing("opening SignatureRequest", 3).evidence)
     assert (waiting.state, waiting.round) == ("running", 0)
-    failed = last_value(losing("opening SignatureWanted", 3, is_revoked=True).evidence)
+    failed = last_value(losing("opening SignatureRequest", 3, is_revoked=True).evidence)
     assert (failed.state, failed.round) == ("failed", 0)
     assert "0 of the 5 shares" in failed.reason
 
@@ -237,7 +237,7 @@ def test_a_site_that_is_revoked_after_its_offer_is_not_in_the_cohort() -> None:
 
 def test_a_cohort_with_the_key_of_a_revoked_site_does_not_wait_for_ever() -> None:
     def revoke(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
-        if step_of(site, effect) == "masking MaskWanted" and not world.revoked:
+        if step_of(site, effect) == "masking MaskRequest" and not world.revoked:
             lose(world, outsiders(world)[:1])
 
     failed = last_value(Stepwise(replace(SEVEN, rounds=1), revoke).run().evidence)
@@ -263,7 +263,7 @@ def standing_job_that_loses(sites: int, step: str, rounds: int) -> JobRecording:
 
 @pytest.mark.parametrize("rounds", [0, 1])
 def test_a_sum_without_survivors_that_cannot_be_completed_fails_only_the_cycle(rounds: int) -> None:
-    evidence = standing_job_that_loses(1, "masking MaskWanted", rounds)
+    evidence = standing_job_that_loses(1, "masking MaskRequest", rounds)
     end = last_value(evidence)
     assert (end.state, end.cycle.number, end.cycle.failed) == ("finished", 4, 1)
     failed, following = (chain(evidence)[0][rounds + later][1] for later in (1, 2))
@@ -272,7 +272,7 @@ def test_a_sum_without_survivors_that_cannot_be_completed_fails_only_the_cycle(r
 
 
 def test_a_standing_job_never_replaces_a_sum_with_survivors() -> None:
-    end = last_value(standing_job_that_loses(3, "opening SignatureWanted", 1))
+    end = last_value(standing_job_that_loses(3, "opening SignatureRequest", 1))
     assert (end.state, end.round) == ("failed", 1)
 
 
@@ -280,9 +280,9 @@ def test_a_dropout_that_is_back_stands_in_for_revoked_sites() -> None:
     def replace_sites(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
         step = step_of(site, effect)
         dropout, *others = outsiders(world)
-        if step == "masking MaskWanted":
+        if step == "masking MaskRequest":
             world.crash(dropout)
-        elif step == "opening SignatureWanted" and not world.revoked:
+        elif step == "opening SignatureRequest" and not world.revoked:
             lose(world, others[:2])
             world.start(dropout)
 
@@ -383,13 +383,13 @@ SAMPLED = replace(NINE, sites=12, sites_per_round=5)
 
 
 def test_an_aggregator_cannot_choose_the_sites_of_a_sampled_round(monkeypatch: pytest.MonkeyPatch) -> None:
-    line_up = Seats.line_up
+    line_up = RoundSample.line_up
 
-    def from_the_back(self: Seats, sites) -> None:
+    def from_the_back(self: RoundSample, sites) -> None:
         line_up(self, sites)
         self._queue.reverse()
 
-    monkeypatch.setattr(Seats, "line_up", from_the_back)
+    monkeypatch.setattr(RoundSample, "line_up", from_the_back)
     monkeypatch.setattr(Aggregator, "_lacks_sites_for_sum", lambda *_: False)
     for rounds, empty in ((2, 1), (9, EMPTY_SAMPLED_ROUNDS_MAX)):
         report = simulate(1, replace(SAMPLED, rounds=rounds, patience_s=600.0))
@@ -402,13 +402,13 @@ def test_an_aggregator_cannot_choose_the_sites_of_a_sampled_round(monkeypatch: p
 def test_an_honest_aggregator_gives_their_seats_back_to_sites_that_it_took_for_dead(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    line_up = Seats.line_up
+    line_up = RoundSample.line_up
 
-    def without_the_first(self: Seats, sites) -> None:
+    def without_the_first(self: RoundSample, sites) -> None:
         line_up(self, sites)
         self._queue = deque([*self._queue][3:])
 
-    monkeypatch.setattr(Seats, "line_up", without_the_first)
+    monkeypatch.setattr(RoundSample, "line_up", without_the_first)
     report = simulate(1, replace(SAMPLED, rounds=3))
     assert report.violations == []
     assert [len(content.entries) for content in rounds_of(report)] == [5, 5, 5]

@@ -21,7 +21,7 @@ from agent.simulation.membership_chaos import LAN
 from agent.simulation.membership_encrypted_world import SealedWorld, gossip_public
 from agent.simulation.membership_world import MembershipSite
 from agent.simulation.network import Faults
-from agent.wire.membership_records import Endpoint, Passport
+from agent.wire.membership_records import CertificateChain, Endpoint
 
 NOW = datetime(2026, 5, 1, 12, 0, tzinfo=UTC)
 YEAR = timedelta(days=365)
@@ -75,7 +75,7 @@ class DatedWorld(SealedWorld):
         self.root = make_root(entropy, NOW)
         self.issuer = make_issuer(self.root, entropy, NOW)
         self.keys: dict[SiteId, Ed25519PrivateKey] = {}
-        self.passports: dict[SiteId, Passport] = {}
+        self.passports: dict[SiteId, CertificateChain] = {}
         self.rolls: dict[SiteId, KnownIdentities] = {}
         self.clock_errors: dict[SiteId, timedelta] = {}
 
@@ -90,7 +90,7 @@ class DatedWorld(SealedWorld):
         )
         leaf = issue_site(self.issuer, key.public_key(), claims, NOW + timedelta(seconds=self.now))
         self.keys[me], self.clock_errors[me] = key, timedelta()
-        self.passports[me] = Passport((leaf, self.issuer.certificate))
+        self.passports[me] = CertificateChain((leaf, self.issuer.certificate))
         trust: Any = NobodyRevoked()
         self.rolls[me] = KnownIdentities(self.root.certificate, trust)
         known = Known(self, me)

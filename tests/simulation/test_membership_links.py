@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from agent.logic.membership.events import PERIODIC, Heard, IsolationChanged, MemberChanged
+from agent.logic.membership.events import PERIODIC, GossipReceived, IsolationChanged, MemberChanged
 from agent.logic.membership.settings import Settings
 from agent.simulation.fleet import phases
 from agent.simulation.fleet.scenario import FleetScenario
@@ -38,8 +38,8 @@ class Fleet(MembershipWorld):
             self.network.delays[pair] = sum(site in self.shops for site in pair) * round_trip_s / 2
 
     def step(self, me, event):
-        if isinstance(event, Heard) and self._waited_s:
-            late = Heard(event.sender, event.message, self._waited_s)
+        if isinstance(event, GossipReceived) and self._waited_s:
+            late = GossipReceived(event.sender, event.message, self._waited_s)
             self.network.call_at(self.now + self._waited_s, super().step, me, late)
         else:
             super().step(me, event)

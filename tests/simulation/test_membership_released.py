@@ -21,6 +21,7 @@ import pytest
 
 from agent.logic.site.site_events_and_effects import Discovered, LoadMeasured
 from agent.wire.mesh_calls import SyncRequest
+from tests.released.run_released import read_renamed_classes
 from tests.unit.logic.site.sites_of_one_cluster import NOW, OFFSET_S, Node, World, model
 
 pytestmark = pytest.mark.slow
@@ -50,6 +51,15 @@ def counterpart(package: str, name: str) -> ModuleType:
     return import_module(".".join((package, *path.relative_to(root).with_suffix("").parts)))
 
 
+@cache
+def counterpart_class(module: ModuleType, name: str) -> type:
+    """The module's class for the other package's class ``name``, which may have been renamed since the release."""
+    for present_module, former, present in read_renamed_classes():
+        if present_module.rpartition(".")[2] == module.__name__.rpartition(".")[2] and name in (former, present):
+            return getattr(module, present if module.__name__ == present_module else former)
+    return getattr(module, name)
+
+
 def translated(value: Any, package: str) -> Any:
     """The same value as an instance of the other package's classes."""
     if isinstance(value, tuple):
@@ -62,7 +72,7 @@ def translated(value: Any, package: str) -> Any:
         mine = getattr(import_module(f"{source}.{name}"), codec, None)
         if mine is not None and type(value) in mine._tags:
             return getattr(theirs, codec).unpack(mine.pack(value))
-    kind = getattr(theirs, type(value).__name__)
+    kind = counterpart_class(theirs, type(value).__name__)
     shared = {field.name for field in fields(kind)} & {field.name for field in fields(value)}
     return kind(**{key: translated(getattr(value, key), package) for key in shared})
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from agent.features.demand.logic.demand import IN_USE_PER_S
-from agent.wire.placement_messages import CopyClaims, HostFound, NoHostFound
+from agent.wire.placement_messages import HostFound, NoHostFound, ReplicaClaims
 from tests.simulation.placement_fleet import MB, Fleet, core, hub, model, tower
 
 
@@ -36,7 +36,7 @@ def test_only_a_coordinator_within_the_label_hears_the_rate_of_requests(jurisdic
     fleet = Fleet([core(jurisdiction=jurisdiction), tower()], private=model(replicas_max=2))
     fleet.ask("tower", "private", 50, label=("EU",))
     fleet.run(40)
-    calls = [call for sender, _, call in fleet.sent if sender == "tower" and isinstance(call, CopyClaims)]
+    calls = [call for sender, _, call in fleet.sent if sender == "tower" and isinstance(call, ReplicaClaims)]
     rates = {claim.requests_per_s for call in calls for claim in call.claims}
     assert "tower" in fleet.copies("private")
     assert (rates == {IN_USE_PER_S}) == (jurisdiction == "US")

@@ -14,7 +14,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.catalog.rollout import LocalVersion, RolloutPeer, SiteRollout
 from agent.simulation.rollout_world import RolloutScenario, RolloutWorld, Version, calm
 from agent.wire.catalog_documents import Rollout
-from agent.wire.membership_records import Gate, Stage
+from agent.wire.membership_records import FailedCheck, Stage
 from tests.effort import portion
 
 SEEDS = 12
@@ -105,8 +105,8 @@ class Hasty(SiteRollout):
 class Blind(SiteRollout):
     """Judges no gate."""
 
-    def _gate(self, *_: object) -> tuple[Gate, str]:
-        return Gate.NONE, ""
+    def _gate(self, *_: object) -> tuple[FailedCheck, str]:
+        return FailedCheck.NONE, ""
 
 
 class Forgetful(SiteRollout):

@@ -178,7 +178,7 @@ MACHINES = {
     "cli/bundles/wheel_locking.py": {"_append", "_installed", "_pip", "_resolved"},
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
     "daemon/core/called_models.py": {"_called_by"},  # a blob
-    "cli/jobs/dry_run_simulation.py": {"JobTrial.printed"},  # a trainer's log
+    "cli/jobs/dry_run_simulation.py": {"JobDryRun.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
     "features/streams/drivers/outbox.py": {"Outbox.after"},
     "features/streams/workers/sources/connector.py": {"open_camera.opened"},

@@ -10,7 +10,7 @@ from agent.features.backups.logic.backup_signing import Backup, sign_backup
 from agent.logic.identity.certificates import cluster_id, issue_site, make_issuer, make_root, read_passport
 from agent.logic.identity.claims import Claims
 from agent.wire.backup_messages import BackupDescription
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 ROOT_KEY = make_root(os.urandom, LONG_AGO)
@@ -23,7 +23,9 @@ class SigningSite:
         issuer = make_issuer(root, os.urandom, LONG_AGO)
         former = tuple(site.id for site in replaces)
         claims = Claims(cluster_id(root.certificate), name, "north", "edge", place, (), bytes(32), former)
-        self.passport = Passport((issue_site(issuer, self.key.public_key(), claims, LONG_AGO), issuer.certificate))
+        self.passport = CertificateChain(
+            (issue_site(issuer, self.key.public_key(), claims, LONG_AGO), issuer.certificate)
+        )
         self.identity = read_passport(self.passport, root.certificate)
         self.id = self.identity.site
 

@@ -17,7 +17,7 @@ from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.foundation.ids import Digest
 from agent.logic.identity.reviews import id_of, review
-from agent.wire.answers.code import BundleContent, CodeDecision, CodeList, CodeReview, CodeRow, CodeTrials, JobTrial
+from agent.wire.answers.code import BundleContent, CodeDecision, CodeDryRun, CodeDryRuns, CodeList, CodeReview, CodeRow
 
 SHOWN_CHARS = 12
 TRIALS_S_MAX = 1800.0
@@ -146,11 +146,11 @@ def try_code(args: argparse.Namespace) -> int:
     return int(any(job.result != CheckResult.PASSED for job in found.jobs))
 
 
-def _run_trials(args: argparse.Namespace, timeout_s: float) -> CodeTrials:
-    return CodeTrials.read(admin_client(args).post("/1/code/try", {"digest": args.digest}, timeout_s))
+def _run_trials(args: argparse.Namespace, timeout_s: float) -> CodeDryRuns:
+    return CodeDryRuns.read(admin_client(args).post("/1/code/try", {"digest": args.digest}, timeout_s))
 
 
-def _print_trials(jobs: list[JobTrial]) -> None:
+def _print_trials(jobs: list[CodeDryRun]) -> None:
     for job in jobs:
         print(clean(f"{job.id} on {job.dataset}: {CheckResult(job.result).text}: {job.reason}"))
         if job.example:

@@ -6,7 +6,7 @@ from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import clean, format_site_note, print_json, print_table
 from agent.cli.shared.site_queries import list_members
-from agent.config.sections.site import HardwarePart
+from agent.config.sections.site import HardwareSection
 from agent.drivers.hardware.detect import judge_facts, read_machine
 from agent.logic.hardware.facts import source_of
 from agent.logic.hardware.fleet_drift import UNPROFILED, differences, read_report
@@ -24,7 +24,7 @@ def hardware(args: argparse.Namespace) -> int:
     if args.fleet:
         return _fleet(args)
     is_default = args.config is None and not DEFAULT_CONFIG.exists()
-    part = HardwarePart() if is_default else effective_settings(args).hardware
+    part = HardwareSection() if is_default else effective_settings(args).hardware
     facts, findings = read_machine()
     found = judge_facts(facts, findings, part.profile, part.profiles_dir)
     if args.drift:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from agent.cli.doctor.findings import Finding, fine, not_measured, problem
 from agent.cli.shared.output import abridged
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.drivers.datasets.data_format_detection import Format, format_of
 from agent.drivers.datasets.idx_file_names import HELD_OUT, TRAINED_ON, find, instead
 from agent.drivers.system.extras import site_advice
@@ -22,7 +22,7 @@ READ_TIMEOUT_S = 60.0
 NAMES_SHOWN = 8
 
 
-def dataset_finding(name: str, bound: DatasetPart, samples_dir: Path) -> Finding:
+def dataset_finding(name: str, bound: DatasetSection, samples_dir: Path) -> Finding:
     """Check that jobs can read the data set ``name``, and what features need of it.
 
     Raises:
@@ -36,7 +36,7 @@ def dataset_finding(name: str, bound: DatasetPart, samples_dir: Path) -> Finding
     return _check_path(name, bound)
 
 
-def _check_path(name: str, bound: DatasetPart) -> Finding:
+def _check_path(name: str, bound: DatasetSection) -> Finding:
     path = bound.path
     if bound.collect and path.parts[-2:] == (name, LABELLED):
         advice = "set `code` or `trees`, or no job can train on it" * (bound.code == "none" and not bound.trees)
@@ -63,7 +63,7 @@ def _check_path(name: str, bound: DatasetPart) -> Finding:
     return _read(bound, format_of(path))
 
 
-def _read(bound: DatasetPart, form: Format) -> Finding:
+def _read(bound: DatasetSection, form: Format) -> Finding:
     """Read the data in a process of its own, because the readers need large libraries."""
     notation = str(bound.local_data().notation)
     command = module_command("agent.workers.data.dataset_summary", str(bound.path), bound.query, notation)

@@ -24,7 +24,7 @@ from agent.drivers.system.installer_files import ROOT_CERTIFICATE, why_fixed
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import Malformed
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.wire.answers.health import Checks
 
 UNIT = "atoll.service"
@@ -62,7 +62,7 @@ def service_findings(settings: SiteSettings, *, is_running: bool) -> Iterator[Fi
         yield guarded("service", partial(not_measured, "systemctl does not respond"))
     if not why_fixed(Path(sys.prefix)):
         yield guarded("upgrades", partial(_upgrades, settings, DEFAULT_CONFIG))
-    if floors := [name for name, dataset in settings.datasets.items() if dataset.privacy != PrivacyFloor()]:
+    if floors := [name for name, dataset in settings.datasets.items() if dataset.privacy != MinimumPrivacy()]:
         yield guarded("consent to upgrades", partial(_consent, settings, floors))
     if not is_running:
         yield guarded("last run", partial(_last_run, settings))

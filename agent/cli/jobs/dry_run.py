@@ -18,7 +18,7 @@ from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.detector_jobs import lost_classes
-from agent.cli.jobs.dry_run_simulation import JobTrial, SiteFailed, TriedRound
+from agent.cli.jobs.dry_run_simulation import DryRunRound, JobDryRun, SiteFailed
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import listed, note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
@@ -85,7 +85,7 @@ class _Results:
     replaced: ReplacedVersion = field(default_factory=ReplacedVersion)
     is_detector: bool = False
     samples: list[int] = field(default_factory=list)
-    rounds: list[TriedRound] = field(default_factory=list)
+    rounds: list[DryRunRound] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     cost: NoiseReport | None = None
@@ -150,7 +150,7 @@ async def _try(
 ) -> int:
     results = _Results(replaced, bundle is not None and bundle.is_detector)
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
-        trial = JobTrial(
+        trial = JobDryRun(
             job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start, 0 if args.gpu else -1
         )
         try:
@@ -185,7 +185,7 @@ async def _try(
 
 
 async def _train(
-    trial: JobTrial, results: _Results, job: Job, on_round: Callable[[int, int, str], None], *, as_json: bool
+    trial: JobDryRun, results: _Results, job: Job, on_round: Callable[[int, int, str], None], *, as_json: bool
 ) -> None:
     """``on_round`` draws the progress bar of ``agent.client``."""
     on_round(0, job.rounds, "")
@@ -208,7 +208,7 @@ async def _train(
         print(note_on([*trial.means]))
 
 
-async def _compare_without_noise(trial: JobTrial, results: _Results, job: Job, *, as_json: bool) -> None:
+async def _compare_without_noise(trial: JobDryRun, results: _Results, job: Job, *, as_json: bool) -> None:
     reached, exact = results.rounds[-1].metrics, await trial.without_noise(len(results.rounds))
     privacy = load_part(PrivacySteps)()
     results.cost = privacy.report_noise(job, min(results.samples), measured(reached), measured(exact))
@@ -233,7 +233,7 @@ def _too_few_sites(job: Job, sites: int) -> str:
     return f"{what} is made for at least {job.sites_min} sites; add --sites {job.sites_min}"
 
 
-def _show_round(one: TriedRound, *, is_first: bool) -> None:
+def _show_round(one: DryRunRound, *, is_first: bool) -> None:
     known = measured(one.metrics)
     if is_first:
         print("round", *(f"{name:>{COLUMN}}" for name in known), f"{'time':>{COLUMN}}")
@@ -241,7 +241,7 @@ def _show_round(one: TriedRound, *, is_first: bool) -> None:
     print(f"{one.round:>5}", *values, f"{one.took_s:>{COLUMN - 2}.1f} s", flush=True)
 
 
-async def _warnings(trial: JobTrial) -> list[str]:
+async def _warnings(trial: JobDryRun) -> list[str]:
     """What may make the model wrong although the job runs."""
     report, verdict = await trial.report(), await trial.check_load()
     found = [*caveat_warnings(report.columns)] if report is not None else []
@@ -251,7 +251,7 @@ async def _warnings(trial: JobTrial) -> list[str]:
     return [f"{function} {ACROSS_ROWS}", *found] if function else found
 
 
-async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: bool) -> None:
+async def _export(trial: JobDryRun, results: _Results, *, publish: str, as_json: bool) -> None:
     try:
         made = await trial.export()
     except SiteFailed as failed:
@@ -284,14 +284,14 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
             print(line)
 
 
-async def _export_folder(trial: JobTrial) -> None:
+async def _export_folder(trial: JobDryRun) -> None:
     try:
         await trial.export_folder()
     except SiteFailed as failed:
         print(f"atoll: no {FINE_TUNED}: {failed.error}", file=sys.stderr)
 
 
-def _copy_results(trial: JobTrial, folder: Path) -> None:
+def _copy_results(trial: JobDryRun, folder: Path) -> None:
     """Copy the results.
 
     Raises:
@@ -307,7 +307,7 @@ def _copy_results(trial: JobTrial, folder: Path) -> None:
         raise UsageError(f"cannot write to {folder}", why=str(error), mend="name another directory") from None
 
 
-def _show_printed(trial: JobTrial, site: int) -> None:
+def _show_printed(trial: JobDryRun, site: int) -> None:
     if text := trial.printed(site)[-PRINTED_CHARS_MAX:].strip():
         print(f"--- printed at site {site + 1}\n{text}\n---", file=sys.stderr)
 
@@ -318,7 +318,7 @@ def _describe_criterion(best_by: str, metrics: list[str]) -> str:
     return f"lowest {best_by[1:]}" if best_by.startswith("-") else f"highest {best_by}"
 
 
-def _conclude(trial: JobTrial, job: Job, results: _Results, args: argparse.Namespace) -> None:
+def _conclude(trial: JobDryRun, job: Job, results: _Results, args: argparse.Namespace) -> None:
     best, best_by = trial.best, "" if job.evaluate_only else job.best
     if args.json:
         print_json(

@@ -40,7 +40,7 @@ NO_DIGEST = Digest(b"")
 
 
 @dataclass(frozen=True, slots=True)
-class TriedRound:
+class DryRunRound:
     """One round, as ``atoll job show`` would tell it."""
 
     round: int
@@ -60,7 +60,7 @@ class SiteFailed(Exception):
         self.site, self.error = site, error
 
 
-class JobTrial:
+class JobDryRun:
     """A job at simulated sites."""
 
     def __init__(
@@ -150,7 +150,7 @@ class JobTrial:
         except AttemptFailed:
             return "unknown"
 
-    async def rounds(self) -> AsyncIterator[TriedRound]:
+    async def rounds(self) -> AsyncIterator[DryRunRound]:
         """Train; ``files`` has the last and the best parameters after each round.
 
         Raises:
@@ -160,7 +160,7 @@ class JobTrial:
         first = await self._at(0, self._trainers.initialise(job, self._data[0], self._code, self._start))
         if job.evaluate_only:
             began = time.monotonic()
-            yield TriedRound(1, await self._evaluate(first), time.monotonic() - began)
+            yield DryRunRound(1, await self._evaluate(first), time.monotonic() - began)
             return
         now, is_stalled = Aggregated(first, None), False
         for number in range(1, job.rounds + 1):
@@ -174,7 +174,7 @@ class JobTrial:
             if best is not self.best:
                 self.best = best
                 self._keep("best.safetensors", now.parameters)
-            yield TriedRound(number, metrics, time.monotonic() - began, tuple(self.cohort(number)))
+            yield DryRunRound(number, metrics, time.monotonic() - began, tuple(self.cohort(number)))
             if is_last:
                 return
 

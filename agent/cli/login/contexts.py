@@ -9,7 +9,7 @@ from pathlib import Path
 from agent.cli.login.login import describe_key
 from agent.cli.shared import contexts
 from agent.cli.shared.context_choice import chosen_context, current_context, has_packaged_site
-from agent.cli.shared.login_connection import Welcome, connect, describe
+from agent.cli.shared.login_connection import LoginReply, connect, describe
 from agent.cli.shared.output import clean, print_json, print_table
 from agent.foundation.errors import AtollError, NotFound, Unreachable
 from agent.logic.identity.invitations import ExportedLogin, LoginSite, encode_login
@@ -59,7 +59,7 @@ def show(args: argparse.Namespace) -> int:
     key, sites = context.key, context.invitation.sites
     with ThreadPoolExecutor(len(sites)) as pool:
         answers = dict(zip(sites, pool.map(partial(_try_site, context), sites), strict=True))
-    welcome = next((answer for answer in answers.values() if isinstance(answer, Welcome)), None)
+    welcome = next((answer for answer in answers.values() if isinstance(answer, LoginReply)), None)
     problems = {site: _problem(answer) for site, answer in answers.items()}
     if args.json:
         rows = [{"name": site.name, "problem": problem} for site, problem in problems.items()]
@@ -120,7 +120,7 @@ def _names(context: contexts.Context) -> str:
     return ", ".join(site.name for site in context.invitation.sites)
 
 
-def _try_site(context: contexts.Context, site: LoginSite) -> Welcome | AtollError:
+def _try_site(context: contexts.Context, site: LoginSite) -> LoginReply | AtollError:
     try:
         connection, welcome = connect(site, context.invitation.root, context.key, "api")
     except AtollError as error:
@@ -129,7 +129,7 @@ def _try_site(context: contexts.Context, site: LoginSite) -> Welcome | AtollErro
     return welcome
 
 
-def _problem(answer: Welcome | AtollError) -> str:
-    if isinstance(answer, Welcome):
+def _problem(answer: LoginReply | AtollError) -> str:
+    if isinstance(answer, LoginReply):
         return ""
     return answer.why if isinstance(answer, Unreachable) else str(answer)

@@ -14,7 +14,7 @@ from agent.cli.shared import contexts
 from agent.cli.shared.catalog_document_submission import submit_bodies
 from agent.cli.shared.context_choice import has_packaged_site
 from agent.cli.shared.login_client import LoginClient
-from agent.cli.shared.login_connection import Welcome
+from agent.cli.shared.login_connection import LoginReply
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system import keystore
@@ -54,7 +54,7 @@ def login(args: argparse.Namespace) -> int:
     return 0
 
 
-def describe_key(key: Ed25519PrivateKey, welcome: Welcome | None) -> dict[str, object]:
+def describe_key(key: Ed25519PrivateKey, welcome: LoginReply | None) -> dict[str, object]:
     """Return the keys of ``--json`` that say who the user is."""
     public = key.public_key()
     return {
@@ -108,7 +108,7 @@ def _require_first_login(invitation: Invitation) -> None:
         raise UsageError(f"this machine has a login for that cluster: {', '.join(names)}", mend=mend)
 
 
-def _accept(invitation: Invitation, client: LoginClient, key: Ed25519PrivateKey) -> Welcome:
+def _accept(invitation: Invitation, client: LoginClient, key: Ed25519PrivateKey) -> LoginReply:
     """Register the user's key with the invitation's, unless an earlier attempt has done so."""
     secret = Ed25519PrivateKey.from_private_bytes(invitation.secret)
     invited = LoginClient(invitation, secret)
@@ -139,7 +139,7 @@ def _accept(invitation: Invitation, client: LoginClient, key: Ed25519PrivateKey)
         raise OutcomeUnknown(lost.what, mend="run `atoll login` again with the same invitation") from lost
 
 
-def _require_publisher(welcome: Welcome, refusal: AtollError) -> Welcome:
+def _require_publisher(welcome: LoginReply, refusal: AtollError) -> LoginReply:
     if "publisher" not in welcome.roles:
         raise refusal
     return welcome

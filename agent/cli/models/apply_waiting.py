@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from agent.cli.models.absent_sites import list_absent_sites
-from agent.cli.models.push_waiting import POLL_RATIO, Patience, read_site_ids, wait_until_served
+from agent.cli.models.push_waiting import POLL_RATIO, WaitTimeouts, read_site_ids, wait_until_served
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, plan_changes
 from agent.cli.models.scaling_reports import open_scaling_reports
 from agent.cli.shared.caller import Caller
@@ -34,17 +34,17 @@ REJOIN_S = 30.0
 """Time for a site that has restarted to hear the others again."""
 
 
-def read_patience(args: argparse.Namespace) -> Patience | None:
+def read_patience(args: argparse.Namespace) -> WaitTimeouts | None:
     """Return how long a parsed ``atoll apply`` waits; None if it does not."""
     if args.wait:
         timeout_s = TIMEOUT_S if args.timeout is None else args.timeout
-        return Patience(timeout_s, args.allow_paused, "--timeout waits longer", skips_lost_sites=True)
+        return WaitTimeouts(timeout_s, args.allow_paused, "--timeout waits longer", skips_lost_sites=True)
     if args.timeout is not None or args.allow_paused:
         raise UsageError("--timeout and --allow-paused do nothing without --wait", mend="add --wait")
     return None
 
 
-def wait_for_deployments(caller: Caller, models: Iterable[str], patience: Patience) -> None:
+def wait_for_deployments(caller: Caller, models: Iterable[str], patience: WaitTimeouts) -> None:
     """Return once the sites serve these models as the catalog says.
 
     Raises:
@@ -60,7 +60,7 @@ def wait_for_deployments(caller: Caller, models: Iterable[str], patience: Patien
         )
 
 
-def _wait_through_restarts(caller: Caller, model: str, patience: Patience, give_up_at: float) -> bool:
+def _wait_through_restarts(caller: Caller, model: str, patience: WaitTimeouts, give_up_at: float) -> bool:
     """As ``_wait_for_model``. A site that has just restarted needs a moment to hear the others."""
     lost_at = -math.inf
     while True:
@@ -81,7 +81,7 @@ def _wait_through_restarts(caller: Caller, model: str, patience: Patience, give_
         time.sleep(POLL_S)
 
 
-def _wait_for_model(caller: Caller, model: str, patience: Patience, give_up_at: float) -> bool:
+def _wait_for_model(caller: Caller, model: str, patience: WaitTimeouts, give_up_at: float) -> bool:
     """Return False if no site that should serve the model is heard."""
     deployment = find_body(caller.client, Deployment, "deployment", model)
     if deployment is None or not deployment.is_active:
@@ -128,7 +128,7 @@ def _why_not_awaited(client: AdminClient, deployment: Deployment) -> str:
     return "each site compares it on its own labels" if terms.better_on else ""
 
 
-def _wait_for_sites(caller: Caller, deployment: Deployment, sites: list[str], patience: Patience) -> None:
+def _wait_for_sites(caller: Caller, deployment: Deployment, sites: list[str], patience: WaitTimeouts) -> None:
     client, named = caller.client, _named(deployment)
     version = find_body(client, ModelVersion, "model", named)
     if version is None:

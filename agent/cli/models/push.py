@@ -19,7 +19,7 @@ from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.push_documents import PushPlan, check_no_place, draft_documents, read_golden
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.push_preparation import complete_options, fetch_model, prepare_model
-from agent.cli.models.push_waiting import Patience, Served, read_site_ids, wait_until_served
+from agent.cli.models.push_waiting import WaitResult, WaitTimeouts, read_site_ids, wait_until_served
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
 from agent.cli.models.scaling_reports import open_scaling_reports
 from agent.cli.models.tensor_confirmation import mark_changed_tensors
@@ -35,7 +35,7 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.logic.catalog.rollout import is_rollout
 from agent.logic.identity.publisher_scope import check_model, check_place, check_upstream
 from agent.wire.answers.catalog import SubmittedDocument
-from agent.wire.answers.publishing import DeploymentPlan, TrialResult
+from agent.wire.answers.publishing import DeploymentPlan, ModelTestLoadResult
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import ONNX, UPSTREAM
 
@@ -87,7 +87,7 @@ class PushResult:
     """What the site has said of each document; empty if the catalog had them already."""
     facts: Mapping[str, Any]
     """Further keys for ``--json``, which depend on the model."""
-    served: Served | None = None
+    served: WaitResult | None = None
     """None if the push has not waited for the sites."""
 
     @property
@@ -259,7 +259,7 @@ def _follow(options: PushOptions, caller: Caller, model: PreparedModel, publishe
         caller.reporter.step("the first request loads it")
         return result
 
-    patience = Patience(
+    patience = WaitTimeouts(
         options.timeout, options.allow_paused, "--no-wait skips this wait", may_return_files=plan.is_repeated
     )
     served = wait_until_served(caller, patience, published.expected, deployment, version)
@@ -295,7 +295,7 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
             "upstream": version.upstream,
             "more_files": [digest.hex() for digest in version.more_files],
         }
-        found = TrialResult.read(client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S))
+        found = ModelTestLoadResult.read(client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S))
         if reason := found.not_tried:
             note(f"atoll: the model is published without a test load: {clean(reason)}")
         if metadata := found.metadata:

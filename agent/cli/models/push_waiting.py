@@ -40,7 +40,7 @@ REMOVES = "; atoll model remove"
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class WaitTimeouts:
     """How long a command waits for the sites."""
 
     timeout_s: float
@@ -101,7 +101,7 @@ class Readiness:
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
+class WaitResult:
     """How the wait has ended."""
 
     is_ready: bool
@@ -130,8 +130,8 @@ def _present_names(client: AdminClient, site_ids: dict[str, str]) -> tuple[str, 
 
 
 def wait_until_served(
-    caller: Caller, patience: Patience, site_ids: dict[str, str], deployment: Deployment, version: ModelVersion
-) -> Served:
+    caller: Caller, patience: WaitTimeouts, site_ids: dict[str, str], deployment: Deployment, version: ModelVersion
+) -> WaitResult:
     """Wait until the version is ready at these sites, or waiting longer is of no use."""
     client = caller.client
     expected, seen = tuple(site_ids), set(site_ids)
@@ -160,7 +160,7 @@ def wait_until_served(
         time.sleep(pause_s)
     is_ready = state.is_settled and not state.refused and all(place.state != "failing" for place in places)
     ready = tuple(place.name for place in state.places if place.state == "ready")
-    served = Served(is_ready, places, ready, tuple(paused), took_s)
+    served = WaitResult(is_ready, places, ready, tuple(paused), took_s)
     _note_not_serving(place for place in places if place.name in expected and place not in state.refused)
     named = f"{version.name}:{version.version}"
     _warn_if_all_drained(client, named, ready)
@@ -209,7 +209,7 @@ def _warn_if_all_drained(client: AdminClient, named: str, ready: Sequence[str]) 
         note(f"atoll: WARNING: only drained sites have {named} ({names}); other sites use it after `atoll undrain`")
 
 
-def _timed_out(named: str, patience: Patience, details: Iterable[str]) -> AtollError:
+def _timed_out(named: str, patience: WaitTimeouts, details: Iterable[str]) -> AtollError:
     return AtollError(
         f"{named} is not ready everywhere after {span(patience.timeout_s)}",
         why="; ".join(filter(None, details)),
@@ -236,7 +236,7 @@ def _note_not_serving(places: Iterable[ModelAtSite]) -> None:
             note(f"atoll: it is failing at {clean(place.name)}: {clean(place.reason)}")
 
 
-def _report_paused(patience: Patience, named: str, paused: Sequence[str], progress: PushProgress) -> None:
+def _report_paused(patience: WaitTimeouts, named: str, paused: Sequence[str], progress: PushProgress) -> None:
     """Name the sites that wait for their hours. That fails by default: scripts take exit code 0 for "ready"."""
     names = abridged([*map(clean, paused)], NAMES_SHOWN_MAX)
     if not patience.allows_paused:

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.last_login_site import find_first_site, remember_site
-from agent.cli.shared.login_connection import STEP_S, Welcome, connect, describe, explain_failure
+from agent.cli.shared.login_connection import STEP_S, LoginReply, connect, describe, explain_failure
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import current_reporter, note
 from agent.cli.shared.resumable_upload import refresh_upload, upload_in_pieces
@@ -51,7 +51,7 @@ _RUN_MODEL = ("/ask", "/infer", "/v1/chat/completions", "/v1/embeddings", "/v1/r
 """Without an idempotency key, these may run at several sites, as they may behind any gateway."""
 
 
-class _Sign(NamedTuple):
+class _LastSeen(NamedTuple):
     """What was last seen of a site."""
 
     at: float
@@ -74,9 +74,9 @@ class LoginClient(AdminClient):
         self._unannounced = None if self.site == invitation.sites[0] else self.site
         self._idle: list[tuple[WatchedConnection, float]] = []
         self._sites_of_keys: OrderedDict[str, LoginSite] = OrderedDict()
-        self._signs: dict[LoginSite, _Sign] = {}
+        self._signs: dict[LoginSite, _LastSeen] = {}
         self._work = _Work()
-        self._welcome: Welcome | None = None
+        self._welcome: LoginReply | None = None
         self.begin_in_process()
         _CLIENTS.add(self)
         weakref.finalize(self, _close_all, self._idle)
@@ -101,7 +101,7 @@ class LoginClient(AdminClient):
         """Return a connection to the web UI of the site that has answered last."""
         return self._shake_hands(self.site, "page")[0]
 
-    def welcome(self) -> Welcome:
+    def welcome(self) -> LoginReply:
         """Return what the site says of the key."""
         self._release(self._open_anywhere(), is_reusable=True)
         assert self._welcome is not None, "set by each new connection"
@@ -297,13 +297,13 @@ class LoginClient(AdminClient):
         connected, self._welcome = self._shake_hands(site, "api")
         return WatchedConnection(site, connected)
 
-    def _shake_hands(self, site: LoginSite, purpose: Purpose) -> tuple[ssl.SSLSocket, Welcome]:
+    def _shake_hands(self, site: LoginSite, purpose: Purpose) -> tuple[ssl.SSLSocket, LoginReply]:
         try:
             opened = connect(site, self._invitation.root, self._key, purpose)
         except Unreachable as error:
             self._missed(site, error)
             raise
-        self._signs[site] = _Sign(time.monotonic())
+        self._signs[site] = _LastSeen(time.monotonic())
         return opened
 
     # --- requests that must not run twice --------------------------------------------------------
@@ -325,7 +325,7 @@ class LoginClient(AdminClient):
 
     # --- silent sites ----------------------------------------------------------------------------
     def _missed(self, site: LoginSite, error: Unreachable) -> None:
-        self._signs[site] = _Sign(time.monotonic(), Unreachable(error.what, why=error.why))  # without its traceback
+        self._signs[site] = _LastSeen(time.monotonic(), Unreachable(error.what, why=error.why))  # without its traceback
 
     def _recent_misses(self) -> dict[LoginSite, Unreachable]:
         oldest = time.monotonic() - MISSED_S

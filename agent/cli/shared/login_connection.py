@@ -28,7 +28,7 @@ KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S = 15, 3
 
 
 @dataclass(frozen=True, slots=True)
-class Welcome:
+class LoginReply:
     """What a site says of the key."""
 
     name: str
@@ -42,7 +42,7 @@ def describe(site: LoginSite) -> str:
     return f"{site.name} ({f'[{host}]' if ':' in host else host}:{site.address.port})"
 
 
-def connect(site: LoginSite, root: bytes, key: Ed25519PrivateKey, purpose: Purpose) -> tuple[ssl.SSLSocket, Welcome]:
+def connect(site: LoginSite, root: bytes, key: Ed25519PrivateKey, purpose: Purpose) -> tuple[ssl.SSLSocket, LoginReply]:
     """Return a connection on which HTTP may begin.
 
     Raises:
@@ -75,7 +75,7 @@ def explain_failure(error: BaseException) -> str:
 
 def _prove(
     connection: ssl.SSLSocket, site: LoginSite, root: bytes, key: Ed25519PrivateKey, purpose: Purpose
-) -> Welcome:
+) -> LoginReply:
     try:
         shown = read_verified_leaf(connection.getpeercert(binary_form=True) or b"", root)
     except (Malformed, Refused) as error:
@@ -92,7 +92,7 @@ def _prove(
         answer = _read_line(connection)
         if "error" in answer:
             raise error_from(answer["status"], answer)
-        return Welcome(answer["name"], tuple(answer["roles"]), tuple(answer["models"]))
+        return LoginReply(answer["name"], tuple(answer["roles"]), tuple(answer["models"]))
     except (KeyError, TypeError, ValueError):
         raise Unreachable(describe(site), why="that is not its port for logins") from None
 

@@ -13,7 +13,7 @@ MEND = "`ss -lntup` shows who holds a port; choose other ports or addresses in [
 
 
 @dataclass(frozen=True, slots=True)
-class Listened:
+class ListenAddress:
     """One socket that the site will open."""
 
     host: str
@@ -26,14 +26,14 @@ class Listened:
         return f"{self.host}:{self.port}{'/udp' if self.kind == socket.SOCK_DGRAM else ''}"
 
 
-def listened(settings: SiteSettings) -> Iterator[Listened]:
+def listened(settings: SiteSettings) -> Iterator[ListenAddress]:
     """Every socket of the settings."""
     listen = settings.listen
     stream = socket.SOCK_STREAM
-    yield Listened(listen.http_host, listen.http_port, stream, "applications")
+    yield ListenAddress(listen.http_host, listen.http_port, stream, "applications")
     for port, purpose in ((listen.metrics_port, "metrics"), (listen.grpc_port, "gRPC")):
         if port:
-            yield Listened(listen.http_host, port, stream, purpose)
+            yield ListenAddress(listen.http_host, port, stream, purpose)
     binds = plan_addresses(settings).own().binds if settings.network.inbound else ()
     for port, kind, purpose in (
         (listen.mesh_port, stream, "mesh control"),
@@ -41,7 +41,7 @@ def listened(settings: SiteSettings) -> Iterator[Listened]:
         (listen.data_port, stream, "mesh data"),
     ):
         for host in binds:
-            yield Listened(host, port, kind, purpose)
+            yield ListenAddress(host, port, kind, purpose)
 
 
 def troubles(settings: SiteSettings, *, is_privileged: bool = False) -> list[str]:
@@ -62,7 +62,7 @@ def troubles(settings: SiteSettings, *, is_privileged: bool = False) -> list[str
     return found
 
 
-def _bound(one: Listened) -> socket.socket:
+def _bound(one: ListenAddress) -> socket.socket:
     family, _, _, _, address = socket.getaddrinfo(one.host, one.port, type=one.kind)[0]
     found = socket.socket(family, one.kind)
     try:

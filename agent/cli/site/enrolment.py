@@ -10,10 +10,10 @@ from dataclasses import replace
 from agent.cli.site.join_client import (
     ENROL_PATH,
     REFUSED,
+    ConnectOptions,
     IssuedCredentials,
     Place,
     Route,
-    Ways,
     converse,
     first_answer,
     kept_seeds,
@@ -36,7 +36,11 @@ PLACES_MAX = 4 * ADDRESSES_MAX
 
 
 def enrol(
-    key: PrivateEnrolmentKey, settings: SiteSettings, timeout_s: float, ways: Ways, is_wanted: Callable[[], bool]
+    key: PrivateEnrolmentKey,
+    settings: SiteSettings,
+    timeout_s: float,
+    ways: ConnectOptions,
+    is_wanted: Callable[[], bool],
 ) -> IssuedCredentials:
     """Wait for a certificate. The machine's keys stay if this fails, so that it keeps its place in the list.
 
@@ -45,7 +49,7 @@ def enrol(
         Unreachable, OutcomeUnknown: no issuer answers the first request.
     """
     keys = _own_keys(settings)
-    asking, said = _Asking(key, keys, timeout_s, ways), ""
+    asking, said = _EnrolmentClient(key, keys, timeout_s, ways), ""
     own = site_id(keys.site_private.public_key()).hex()[:12]
     while is_wanted() and not (settings.identity_dir / "chain.pem").exists():
         try:
@@ -85,10 +89,10 @@ def _own_keys(settings: SiteSettings) -> JoinKeys:
     return keys
 
 
-class _Asking:
+class _EnrolmentClient:
     """Remembers where issuers are."""
 
-    def __init__(self, key: PrivateEnrolmentKey, keys: JoinKeys, timeout_s: float, ways: Ways) -> None:
+    def __init__(self, key: PrivateEnrolmentKey, keys: JoinKeys, timeout_s: float, ways: ConnectOptions) -> None:
         self._key, self._keys, self._timeout_s, self._ways = key, keys, timeout_s, ways
         self._machine = describe_machine()
         self._places: tuple[Place, ...] = key.seeds

@@ -21,7 +21,7 @@ from agent.cli.shared.standard_streams import report
 from agent.cli.shared.text_files import read_line
 from agent.cli.site.enrolment import enrol
 from agent.cli.site.environment_proxy import keep_proxy
-from agent.cli.site.join_client import REFUSED, IssuedCredentials, Ways, admit
+from agent.cli.site.join_client import REFUSED, ConnectOptions, IssuedCredentials, admit
 from agent.cli.site.new_site_files import (
     add_settings,
     announce_setting,
@@ -48,7 +48,7 @@ from agent.foundation.errors import ConfigError, Refused, Unreachable, UsageErro
 from agent.logic.identity.certificates import read_passport
 from agent.logic.identity.enrolment.requests import PrivateEnrolmentKey, decode_key, is_enrolment_key
 from agent.logic.identity.join_tokens import TOKEN_CHARS_MAX, Token, decode_token
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 
 SEEDS_KEY = "token_seeds"
 """Row of the store's ``meta`` table: ``host:port`` of each seed, blanks between; the agent tries
@@ -125,7 +125,7 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
     config = config_path(args)
     returning = find_returning_site(token, settings) if isinstance(token, Token) else None
     notes = [] if returning else check_machine(args, settings)
-    ways = Ways(settings.seeds, proxy_of(settings.network), os.environ, lambda: announced(token, settings))
+    ways = ConnectOptions(settings.seeds, proxy_of(settings.network), os.environ, lambda: announced(token, settings))
     if isinstance(token, Token) and returning:
         admission = readmit(token, returning, settings, own_config(args), timeout_s=args.timeout, ways=ways)
     elif isinstance(token, Token):
@@ -139,7 +139,7 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
     is_written = write_settings(
         args,
         {
-            "site.name": read_passport(Passport(reply.chain), reply.root).claims.name,
+            "site.name": read_passport(CertificateChain(reply.chain), reply.root).claims.name,
             "site.state_dir": settings.state_dir,
             "discovery.seeds": list(admission.seeds),
         },
@@ -194,7 +194,9 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
     return 0
 
 
-def _admission(args: argparse.Namespace, token: Token, settings: SiteSettings, ways: Ways) -> IssuedCredentials:
+def _admission(
+    args: argparse.Namespace, token: Token, settings: SiteSettings, ways: ConnectOptions
+) -> IssuedCredentials:
     """Make this site's keys and have them certified; delete them again if no issuer has seen them.
 
     Raises:

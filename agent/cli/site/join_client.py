@@ -57,7 +57,7 @@ Place = tuple[str, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Ways:
+class ConnectOptions:
     """How the issuer may be reached, besides directly at the token's addresses."""
 
     seeds: Sequence[Place] = ()
@@ -97,7 +97,7 @@ class IssuedCredentials:
     """The proxy that was used."""
 
 
-def admit(token: Token, keys: JoinKeys, timeout_s: float, ways: Ways) -> IssuedCredentials:
+def admit(token: Token, keys: JoinKeys, timeout_s: float, ways: ConnectOptions) -> IssuedCredentials:
     """Try every way in turn until the issuer has decided.
 
     Raises:
@@ -116,7 +116,7 @@ def admit(token: Token, keys: JoinKeys, timeout_s: float, ways: Ways) -> IssuedC
 
 
 def first_answer(
-    seeds: Sequence[Place], timeout_s: float, ways: Ways, ask: Callable[[Route, float, float], T]
+    seeds: Sequence[Place], timeout_s: float, ways: ConnectOptions, ask: Callable[[Route, float, float], T]
 ) -> tuple[T, Route]:
     """What ``ask`` gets at the first route that works; it is given the times for connecting and for an answer.
 
@@ -137,7 +137,11 @@ def first_answer(
 
 
 def _attempts(
-    seeds: Sequence[Place], ways: Ways, timeout_s: float, failures: Mapping[Route, AtollError], notes: list[str]
+    seeds: Sequence[Place],
+    ways: ConnectOptions,
+    timeout_s: float,
+    failures: Mapping[Route, AtollError],
+    notes: list[str],
 ) -> Iterator[tuple[Route, float]]:
     """Each route with its time for connecting. ``failures`` grows meanwhile."""
     places = tuple(dict.fromkeys((*seeds, *ways.seeds)))

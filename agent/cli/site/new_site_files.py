@@ -22,7 +22,7 @@ from agent.cli.shared.config_lookup import config_option, config_path
 from agent.cli.site.packaged_service import is_packaged, start_service
 from agent.config.initial_config_file import as_lines, render, with_values
 from agent.config.read import load
-from agent.config.sections.network import ListenPart
+from agent.config.sections.network import ListenSection
 from agent.config.sections.site import STATE_DIR
 from agent.config.settings import SiteSettings
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE
@@ -104,7 +104,7 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
     if not config.exists():
         _check_folder(config.parent, "the settings' directory", f"{_HERE} file with --config")
     troubles = port_conflicts.troubles(settings)
-    if troubles and replace(settings.listen, announce=()) != ListenPart():
+    if troubles and replace(settings.listen, announce=()) != ListenSection():
         raise ConfigError(
             "the site could not listen at its ports", why="\n".join(troubles), mend=f"{port_conflicts.MEND} of {config}"
         )

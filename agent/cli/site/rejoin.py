@@ -6,7 +6,7 @@ consent; an issuer refuses a key that was revoked or replaced meanwhile.
 
 from pathlib import Path
 
-from agent.cli.site.join_client import REFUSED, IssuedCredentials, Ways, admit
+from agent.cli.site.join_client import REFUSED, ConnectOptions, IssuedCredentials, admit
 from agent.cli.site.new_site_files import require_stopped
 from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
@@ -23,7 +23,7 @@ from agent.logic.identity.expired_certificate_instructions import (
     token_command,
 )
 from agent.logic.identity.join_tokens import KEY_IS_GONE, Token
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 
 
 class KeyIsGone(Refused):
@@ -41,7 +41,7 @@ def find_returning_site(token: Token, settings: SiteSettings) -> SiteKeys | None
 
 
 def readmit(
-    token: Token, keys: SiteKeys, settings: SiteSettings, config: Path | None, *, timeout_s: float, ways: Ways
+    token: Token, keys: SiteKeys, settings: SiteSettings, config: Path | None, *, timeout_s: float, ways: ConnectOptions
 ) -> IssuedCredentials:
     """Have the site's keys certified again; nothing is written. ``config``: see ``join_commands``.
 
@@ -63,7 +63,7 @@ def readmit(
         if KEY_IS_GONE not in error.why:
             raise
         raise KeyIsGone(REFUSED, why=f"{claims.name} was revoked or replaced meanwhile", mend=new_keys) from error
-    place = read_passport(Passport(admission.reply.chain), keys.root).claims.jurisdiction
+    place = read_passport(CertificateChain(admission.reply.chain), keys.root).claims.jurisdiction
     if place != claims.jurisdiction:
         raise ConfigError(
             f"the token is for {place}, and {claims.name} has its data in {claims.jurisdiction}",

@@ -62,7 +62,7 @@ def _take_former_claims(args: argparse.Namespace) -> None:
     """Fill in the options that were not given from the site's latest certificate."""
     from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - loads cryptography
     from agent.logic.identity.certificates import read_passport  # noqa: PLC0415 - the same
-    from agent.wire.membership_records import Passport  # noqa: PLC0415 - only for this option
+    from agent.wire.membership_records import CertificateChain  # noqa: PLC0415 - only for this option
     from agent.wire.messagepack_codec import unpack  # noqa: PLC0415 - the same
     from agent.wire.questions import NAMESAKES  # noqa: PLC0415 - the same
 
@@ -75,7 +75,7 @@ def _take_former_claims(args: argparse.Namespace) -> None:
         mend = "check the name with atoll members; for a revoked site, add --region, --tier and --jurisdiction"
         raise NotFound(f"this site remembers no other site called {args.name}", mend=mend)
     root = bytes.fromhex(RootCertificate.read(admin_client(args).get("/1/root-certificate")).certificate)
-    claims = read_passport(unpack(Passport, bytes.fromhex(passports[0])), root).claims
+    claims = read_passport(unpack(CertificateChain, bytes.fromhex(passports[0])), root).claims
     for option in (*PLACE, "roles"):
         setattr(args, option, getattr(args, option) or getattr(claims, option))
     args.life = args.life or claims.life_s

@@ -18,7 +18,7 @@ from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, section, 
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.logic.bundles.notation import parse_notation
 from agent.logic.training.column_lists import Columns
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.wire.data_minimum import Minimum
 from agent.wire.internal.collected_data import CollectionTerms
 
@@ -31,7 +31,7 @@ DATASETS_MAX = 256
 """Each is a line in every job's eligibility check."""
 
 
-class DatasetPart(Struct):
+class DatasetSection(Struct):
     """A local dataset that jobs may use; its raw rows stay at the site."""
 
     path: Annotated[Path, absolute_path] = setting(NO_PATH, DELEGATED, example="/srv/data/mnist", is_private=True)
@@ -163,7 +163,7 @@ class DatasetPart(Struct):
     """The order of day and month in that table: `01/02/2024` is in February with `dmy`, and in January with `mdy`.
     Empty: as its other cells show."""
 
-    privacy: PrivacyFloor = section(PrivacyFloor)
+    privacy: MinimumPrivacy = section(MinimumPrivacy)
 
     def collection_terms(self, name: str) -> CollectionTerms:
         """Return what the learning worker may keep for the data set ``name``."""

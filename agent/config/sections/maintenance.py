@@ -23,7 +23,7 @@ def is_time_zone(name: str) -> str | None:
     return None
 
 
-class MaintenancePart(Struct):
+class MaintenanceSection(Struct):
     """When upgrades and cluster settings may restart this site. See docs/operate/upgrade.md."""
 
     windows: Annotated[tuple[str, ...], LengthLimit(WINDOWS_MAX), Each(_IS_WINDOW)] = setting(

@@ -9,7 +9,7 @@ from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, setting
 from agent.foundation.toml_reading import Between
 
 
-class TracingPart(Struct):
+class TracingSection(Struct):
     """OpenTelemetry traces of requests; needs the extra `tracing`."""
 
     collector: Annotated[str | None, server_url] = setting(
@@ -22,7 +22,7 @@ class TracingPart(Struct):
     """Share of the requests without a `traceparent` that get a trace; others keep theirs."""
 
 
-class LogPart(Struct):
+class LogSection(Struct):
     """What is written to standard error (the journal, under systemd)."""
 
     # Needs delegation because `debug` may write bytes of requests to the log.

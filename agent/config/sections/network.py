@@ -29,7 +29,7 @@ NO_PROXY_MAX = 256
 """Each is compared at every new connection; companies list some dozens."""
 
 
-class ListenPart(Struct):
+class ListenSection(Struct):
     """The addresses and ports of this site."""
 
     http_host: Annotated[str, host_name] = setting("127.0.0.1", DELEGATED)
@@ -109,7 +109,7 @@ class ListenPart(Struct):
         return self.http_tokens == "always" or (self.http_tokens == "auto" and not self.is_local)
 
 
-class NetworkPart(Struct):
+class NetworkSection(Struct):
     """How this site reaches others through firewalls, proxies and relays."""
 
     inbound: bool = setting(True, DELEGATED)
@@ -139,7 +139,7 @@ class NetworkPart(Struct):
     connection must allow it, unless the relay is in the jurisdiction of one of them."""
 
 
-class RelayPart(Struct):
+class RelaySection(Struct):
     """What this site does for sites behind NAT, which others cannot call. A site on a metered link never relays."""
 
     enabled: bool = setting(True, ANY_ADMIN)
@@ -152,7 +152,7 @@ class RelayPart(Struct):
     """Bytes a second that it relays in all, shared equally among the sites that send. 0: no limit."""
 
 
-class DiscoveryPart(Struct):
+class DiscoverySection(Struct):
     """How other sites are found. All methods are tried at once."""
 
     mdns: bool = setting(True, ANY_ADMIN)
@@ -171,7 +171,7 @@ class DiscoveryPart(Struct):
     sites."""
 
 
-class MembershipPart(Struct):
+class MembershipSection(Struct):
     """The network links between the sites."""
 
     link: Literal["auto", "lan", "wan", "metered"] = setting("auto", ANY_ADMIN)

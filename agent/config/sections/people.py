@@ -29,7 +29,7 @@ PLACES_MAX = 1000
 """More towns than a map shows apart."""
 
 
-class PagePart(Struct):
+class PageSection(Struct):
     """The web UI for operators."""
 
     host: Annotated[str, host_name] = setting("127.0.0.1", DELEGATED)
@@ -98,7 +98,7 @@ class PagePart(Struct):
         return dict(filter(None, map(read_place, self.places)))
 
 
-class LoginPart(Struct):
+class LoginSection(Struct):
     """Commands from machines that are not sites, such as laptops and pipelines; see docs/operate/login.md."""
 
     host: Annotated[str | None, host_name] = setting(None, DELEGATED, example="0.0.0.0")  # noqa: S104 - an example
@@ -112,7 +112,7 @@ class LoginPart(Struct):
     other sites use if `host` stands for every address."""
 
 
-class ReviewPart(Struct):
+class ReviewSection(Struct):
     """Whose signatures count as this site's approval of the code of jobs and models.
 
     See docs/compliance/approvals.md.
@@ -131,7 +131,7 @@ class ReviewPart(Struct):
         return read_named_keys(self.reviewers)
 
 
-def stricter_review(old: ReviewPart, new: ReviewPart) -> bool:
+def stricter_review(old: ReviewSection, new: ReviewSection) -> bool:
     """Whether more signatures are needed, or a reviewer is gone."""
     return new.needed > old.needed or not old.reviewers_by_key.keys() <= new.reviewers_by_key.keys()
 
@@ -144,7 +144,7 @@ def is_listed(name: str, names: tuple[str, ...]) -> bool:
     return name in names or "*" in names
 
 
-class RemoteAccessPart(Struct):
+class RemoteAccessSection(Struct):
     """What people may see and do here from the web UI of another site; see docs/streams/web-ui.md."""
 
     sites: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = setting((), FILE_ONLY, is_live=True)
@@ -160,7 +160,7 @@ class RemoteAccessPart(Struct):
     level."""
 
 
-class SnapshotsPart(Struct):
+class SnapshotsSection(Struct):
     """Small images of the events of streams, which admins see in the web UI."""
 
     sources: _Names = setting((), FILE_ONLY, is_live=True)

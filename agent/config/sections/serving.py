@@ -39,7 +39,7 @@ LLAMA_REQUESTS_MAX = 64
 """Each has a connection to the gateway, which takes six open files there."""
 
 
-class ModelCodePart(Struct):
+class ModelCodeSection(Struct):
     """Models that are Python code, and the limits of their processes."""
 
     allowed: Literal["none", "approved", "signers"] = setting(
@@ -65,7 +65,7 @@ class ModelCodePart(Struct):
         return self.processes or min(PROCESSES_MAX, usable_processors() + 1)
 
 
-class TimeoutsPart(Struct):
+class TimeoutsSection(Struct):
     """When a model server is taken to hang. Its request then fails, or goes to another server if it has had no token.
 
     Time counts only while the server writes no token for any request of the model.
@@ -94,7 +94,7 @@ class TimeoutsPart(Struct):
         return ServerTimeouts(self.first_token_s, self.prompt_tokens_per_s, self.between_tokens_s, self.whole_answer_s)
 
 
-class LlamaServerPart(Struct):
+class LlamaServerSection(Struct):
     """llama.cpp's server, with which this site serves GGUF files as they are. See docs/publish/gguf.md."""
 
     program: Annotated[str, program_name] = setting("llama-server", FILE_ONLY)
@@ -108,7 +108,7 @@ class LlamaServerPart(Struct):
     """Further arguments for every model's server: `["--ctx-size", "65536"]`. They override the agent's choices. If they
     choose GPUs, as `--tensor-split` does, the server sees all that the model may use."""
 
-    timeouts: TimeoutsPart = section(TimeoutsPart)
+    timeouts: TimeoutsSection = section(TimeoutsSection)
 
     def find_program(self) -> str:
         """Return the program's own path, without links; empty if it is not installed."""
@@ -116,7 +116,7 @@ class LlamaServerPart(Struct):
         return str(Path(found).resolve()) if found else ""
 
 
-class ServingPart(Struct):
+class ServingSection(Struct):
     """Inference at this site."""
 
     request_bytes_max: Annotated[int, Between(64 << 10, 256 << 20)] = setting(16 << 20, ANY_ADMIN)
@@ -213,11 +213,11 @@ class ServingPart(Struct):
     worker_memory_bytes: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN)
     """Address space of each model worker, bytes. 0: no limit (GPUs map far more than RAM)."""
 
-    code: ModelCodePart = section(ModelCodePart)
-    llama_server: LlamaServerPart = section(LlamaServerPart)
+    code: ModelCodeSection = section(ModelCodeSection)
+    llama_server: LlamaServerSection = section(LlamaServerSection)
 
 
-class UpstreamPart(Struct):
+class UpstreamSection(Struct):
     """A server with OpenAI's API (vLLM, Ollama, llama.cpp) to which this site may pass requests on."""
 
     url: Annotated[str, server_url] = setting(
@@ -247,9 +247,9 @@ class UpstreamPart(Struct):
     """Further servers, such as `["http://10.0.0.12:8080/v1"]`. The other keys apply to each of them. A request goes to
     the least busy server that has its model."""
 
-    timeouts: TimeoutsPart = section(TimeoutsPart)
+    timeouts: TimeoutsSection = section(TimeoutsSection)
 
 
-def no_longer_public(old: UpstreamPart, new: UpstreamPart | None) -> bool:
+def no_longer_public(old: UpstreamSection, new: UpstreamSection | None) -> bool:
     """Whether a server that could be outside the private network is removed, or must now be inside."""
     return old.public and not (new and new.public)

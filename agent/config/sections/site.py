@@ -24,7 +24,7 @@ def _is_consent(text: str) -> str | None:
     return "names no package; write the line that `atoll upgrade digest FILE` prints"
 
 
-class SitePart(Struct):
+class SiteSection(Struct):
     """This site's name, and where it keeps its state."""
 
     name: Annotated[str | None, IS_NAME] = setting(None, FILE_ONLY, example="berlin-1")
@@ -39,7 +39,7 @@ class SitePart(Struct):
     `run` in state_dir."""
 
 
-class FleetPart(Struct):
+class FleetSection(Struct):
     """Settings that admins publish for many sites; this file always wins. See docs/operate/fleet-settings.md."""
 
     labels: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = setting((), FILE_ONLY, is_live=True)
@@ -62,7 +62,7 @@ class FleetPart(Struct):
     `atoll site consent` here, whatever `delegate` says; see docs/operate/move.md."""
 
 
-class UpgradesPart(Struct):
+class UpgradesSection(Struct):
     """Who decides which version of Atoll runs here. See docs/operate/upgrade.md."""
 
     needs_consent: bool = setting(False, FILE_ONLY, is_live=True)
@@ -79,7 +79,7 @@ class UpgradesPart(Struct):
         return self.consent if self.needs_consent else None
 
 
-class StoragePart(Struct):
+class StorageSection(Struct):
     """Disk space for blobs: models, and the parameters and updates of jobs."""
 
     blob_bytes_max: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN, is_live=True)
@@ -97,7 +97,7 @@ class StoragePart(Struct):
     """Disk for the events of streams, MiB. When it is full, the oldest are dropped."""
 
 
-class HardwarePart(Struct):
+class HardwareSection(Struct):
     """This machine's hardware profile and power limits."""
 
     # Needs delegation because a profile allows training, and limits heat.

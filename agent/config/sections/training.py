@@ -11,7 +11,7 @@ from agent.foundation.toml_reading import Between, LengthLimit
 from agent.logic.bundles.process_limits import PROCESSES_MAX, RANKS_MAX
 
 
-class CodePart(Struct):
+class CodeSection(Struct):
     """Limits for a job's own code at this site."""
 
     minutes: Annotated[float, Between(0.1, 10_000)] = setting(60.0, ANY_ADMIN, is_live=True)
@@ -39,7 +39,7 @@ class CodePart(Struct):
     docs/compliance/approvals.md."""
 
 
-class LauncherPart(Struct):
+class LauncherSection(Struct):
     """Trains jobs with their own code on the node pool of this multi-node site, through Slurm, Kubernetes or torchrun.
 
     See docs/operate/many-machines.md.
@@ -66,7 +66,7 @@ class LauncherPart(Struct):
     the network, as NCCL needs, but only on datasets with `code = "approved"`."""
 
 
-class TrainingPart(Struct):
+class TrainingSection(Struct):
     """Federated learning at this site."""
 
     enabled: bool = setting(True, ANY_ADMIN, is_live=True, stricter=is_turned_off)
@@ -97,5 +97,5 @@ class TrainingPart(Struct):
     """How long a job with `epsilon` and its own code waits here before it first spends budget, minutes. Meanwhile the
     site sends an alert, and `atoll status` tells you on how many rows the code fails."""
 
-    code: CodePart = section(CodePart)
-    launcher: LauncherPart = section(LauncherPart)
+    code: CodeSection = section(CodeSection)
+    launcher: LauncherSection = section(LauncherSection)

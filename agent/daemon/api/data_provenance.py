@@ -22,7 +22,7 @@ Origins: TypeAlias = Callable[[], Sequence[Origin]]
 NO_DATA: Final[Origins] = tuple
 
 
-class Outlet(partial[T]):
+class DataOutput(partial[T]):
     """A question, a viewer's route, a check, a status or a function for metrics, with what it derives from."""
 
     origins: Origins
@@ -34,7 +34,7 @@ class Outlet(partial[T]):
         return self.is_itemized or RECIPIENT.get().may_get(self.origins(), self.detail)
 
 
-class Answerer(Outlet[Awaitable[Mapping[str, Any]]]):
+class Answerer(DataOutput[Awaitable[Mapping[str, Any]]]):
     """The function that answers a question at this site; ``answer_with`` makes it."""
 
     question: Question[Any, Any]
@@ -60,31 +60,31 @@ def answer_with(
     return answerer
 
 
-def figures_of(origins: Origins, function: Callable[..., T], detail: Detail = "figures") -> Outlet[T]:
+def figures_of(origins: Origins, function: Callable[..., T], detail: Detail = "figures") -> DataOutput[T]:
     """Declare that all of the result derives from all of ``origins``."""
-    outlet = Outlet(function)
+    outlet = DataOutput(function)
     outlet.origins = origins
     outlet.detail = detail
     return outlet
 
 
-def itemized(function: Callable[..., T], origins: Origins = NO_DATA) -> Outlet[T]:
+def itemized(function: Callable[..., T], origins: Origins = NO_DATA) -> DataOutput[T]:
     """Declare that each part that derives from data is marked, or has come through another outlet.
 
-    The marks are ``Derived`` in an answer, ``origins`` in a finding, and the label ``dataset`` in a metric. Checks and
-    metrics also give all ``origins`` that their marks may name.
+    The marks are ``DerivedValue`` in an answer, ``origins`` in a finding, and the label ``dataset`` in a metric. Checks
+    and metrics also give all ``origins`` that their marks may name.
     """
     outlet = figures_of(origins, function)
     outlet.is_itemized = True
     return outlet
 
 
-def no_data(function: Callable[..., T]) -> Outlet[T]:
+def no_data(function: Callable[..., T]) -> DataOutput[T]:
     """Declare that the result depends on no row, frame, reading or request."""
     return figures_of(NO_DATA, function)
 
 
-def open_to_members(function: Callable[..., T]) -> Outlet[T]:
+def open_to_members(function: Callable[..., T]) -> DataOutput[T]:
     """Declare that data affect the result, but that members need it to run or audit the mesh, as with a machine's load.
 
     The limits in docs/compliance/residency.md list these results.
@@ -92,16 +92,16 @@ def open_to_members(function: Callable[..., T]) -> Outlet[T]:
     return figures_of(NO_DATA, function)
 
 
-def declared(function: Callable[..., T]) -> Outlet[T]:
+def declared(function: Callable[..., T]) -> DataOutput[T]:
     """Return ``function`` if it says what it derives from, and raise ``TypeError`` otherwise."""
-    if not isinstance(function, Outlet):
+    if not isinstance(function, DataOutput):
         raise TypeError(
             f"{function!r} does not say what it derives from; use figures_of, itemized, open_to_members or no_data"
         )
     return function
 
 
-class Derived:
+class DerivedValue:
     """A part of a JSON answer. Recipients who may not get ``value`` get ``otherwise``; both may have such parts too.
 
     It is no dataclass, so that any encoder but ``encode`` fails on it.
@@ -121,13 +121,13 @@ class Derived:
 
 
 def derived(value: T, origins: Iterable[Origin], otherwise: Other, detail: Detail = "figures") -> T | Other:
-    """Return a ``Derived`` for a key of a declared answer, typed as its recipient reads it. Only encode the result."""
-    return cast("T | Other", Derived(value, origins, otherwise, detail))
+    """Return a ``DerivedValue`` for a declared key, typed as its recipient reads it. Only encode the result."""
+    return cast("T | Other", DerivedValue(value, origins, otherwise, detail))
 
 
 def encode(value: object) -> bytes:
     """Return ``value`` as JSON for the present recipient."""
-    return orjson.dumps(value, default=Derived.told)
+    return orjson.dumps(value, default=DerivedValue.told)
 
 
 @contextmanager

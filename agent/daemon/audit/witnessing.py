@@ -20,8 +20,8 @@ from agent.foundation.signer_interface import Signer
 from agent.logic.audit.hash_chain import START
 from agent.logic.audit.witnesses import RECEIPTS, TELL_EVERY_S, WITNESSED, Witness, check_receipt, choose, sign_head
 from agent.logic.site.site import Site
-from agent.wire.audit_witness_messages import Receipt, Testimony
-from agent.wire.mesh_calls import Call, Declined, ReceiptKnown, ReceiptWanted, Reply, Testify, Witnessed
+from agent.wire.audit_witness_messages import Receipt, SignedAuditHead
+from agent.wire.mesh_calls import Call, Declined, ReceiptReply, ReceiptRequest, Reply, Witnessed, WitnessRequest
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.question_types import AlarmEnded
 
@@ -71,16 +71,16 @@ class AuditWitnessing:
         """Handle calls about audit logs; pass all others to ``others``."""
 
         async def handle(sender: SiteId, message: Call) -> Reply:
-            if isinstance(message, ReceiptWanted):
-                return ReceiptKnown(self._witness.of(message.site))
-            if not isinstance(message, Testify):
+            if isinstance(message, ReceiptRequest):
+                return ReceiptReply(self._witness.of(message.site))
+            if not isinstance(message, WitnessRequest):
                 return await others(sender, message)
             seen_ms = int(wall_s() * 1000)
             try:
                 receipt, writes = self._witness.take(sender, message.testimony, seen_ms)
                 await self._store.commit(writes)
             except StoreFault:  # the sender would take ``Declined`` for an objection to its log
-                return ReceiptKnown(None)
+                return ReceiptReply(None)
             except AtollError as error:
                 if alarm := self._witness.contradiction(sender):
                     _log.error("audit log of %s: %s", short(sender), error)
@@ -120,7 +120,7 @@ class AuditWitnessing:
         testimony = sign_head(self._site.me, head.sequence, head.hash, int(wall_s() * 1000), self._signer)
         receipts = await asyncio.gather(
             *(
-                self._send_head(witness, Testify(testimony))
+                self._send_head(witness, WitnessRequest(testimony))
                 for witness in self._chosen()
                 if (known := self._receipts.get(witness)) is None
                 or known.testimony.head.sequence != head.sequence
@@ -136,7 +136,7 @@ class AuditWitnessing:
         chosen = choose(self._site.me, alive)
         return chosen + [site for site in alive if site in self.objections and site not in chosen]
 
-    async def _send_head(self, witness: SiteId, message: Testify) -> Receipt | None:
+    async def _send_head(self, witness: SiteId, message: WitnessRequest) -> Receipt | None:
         try:
             reply = await self._call(witness, message)
             if isinstance(reply, Declined):
@@ -203,11 +203,11 @@ class AuditWitnessing:
         alive = [site for site, member in members.items() if member.state == "alive"]
         asked = choose(self._site.me, alive, ASKED_MAX)
         replies = await asyncio.gather(
-            *(self._call(site, ReceiptWanted(self._site.me)) for site in asked), return_exceptions=True
+            *(self._call(site, ReceiptRequest(self._site.me)) for site in asked), return_exceptions=True
         )
         found = dict(self._receipts)
         for site, reply in zip(asked, replies, strict=True):
-            if isinstance(reply, ReceiptKnown) and reply.receipt is not None:
+            if isinstance(reply, ReceiptReply) and reply.receipt is not None:
                 receipt = reply.receipt
                 try:
                     check_receipt(receipt, self._signer)
@@ -219,7 +219,7 @@ class AuditWitnessing:
         return found
 
 
-def _is_same_end(receipt: Receipt, sent: Testimony) -> bool:
+def _is_same_end(receipt: Receipt, sent: SignedAuditHead) -> bool:
     """Whether a receipt is for this end of the log, perhaps as this site has told it before."""
     seen, head = receipt.testimony.head, sent.head
     return (seen.site, seen.sequence, seen.hash) == (head.site, head.sequence, head.hash)

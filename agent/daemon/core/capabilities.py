@@ -14,7 +14,7 @@ from agent.drivers.system.feature_registry import load_all
 from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.drivers.system.training_extensions import load_recipes
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
-from agent.logic.catalog.deployment_site_matching import Abilities
+from agent.logic.catalog.deployment_site_matching import SiteResources
 from agent.logic.hardware.runtime_settings import Hardware
 from agent.logic.site.restored_state import Program, SiteCapabilities
 from agent.wire.model_kinds import MODEL_PACKAGES
@@ -74,7 +74,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         model_memory_bytes=settings.serving.sessions_bytes or round(SESSIONS_PART * usable_memory_bytes()),
         spare_bytes=_count_spare_bytes(settings),
         model_processes=settings.serving.code.count_processes(),
-        abilities=Abilities(
+        abilities=SiteResources(
             len(hardware.gpus),
             usable_memory_bytes(),
             upstreams=frozenset(settings.upstreams),

@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.config.holding_kinds import HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.data_provenance import NO_DATA, Answerer, Outlet, itemized, no_data
+from agent.daemon.api.data_provenance import NO_DATA, Answerer, DataOutput, itemized, no_data
 from agent.daemon.api.logins import Login
 from agent.daemon.api.roles import View, with_handler
 from agent.daemon.core.feature_interface import Core, Feature
@@ -33,7 +33,7 @@ from agent.daemon.core.findings import Finding
 from agent.daemon.core.holdings import Change, Found
 from agent.daemon.core.output_filtering import guarded, guarded_route
 from agent.daemon.core.store_queries import read_meta
-from agent.daemon.core.witness_records import NotePart
+from agent.daemon.core.witness_records import RecordContributor
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.feature_registry import load
 from agent.drivers.system.ticks import sleep_until_tick
@@ -55,7 +55,7 @@ def _refuse(_request: web.Request) -> NoReturn:
     raise AssertionError("DormantFeature replaces this handler")
 
 
-WAKE: Final[Outlet[Awaitable[web.StreamResponse]]] = itemized(_refuse)
+WAKE: Final[DataOutput[Awaitable[web.StreamResponse]]] = itemized(_refuse)
 """The handler of each route in a ``Dormant``."""
 
 
@@ -112,7 +112,9 @@ class DormantFeature(Feature):
             },
             holdings={kind: no_data(partial(self._find, kind)) for kind in dormant.holdings},
             login_servers={purpose: partial(self._serve_login, purpose) for purpose in dormant.login_servers},
-            note_parts=[NotePart(part, _read_nothing, partial(self._merge, part)) for part in dormant.note_parts],
+            note_parts=[
+                RecordContributor(part, _read_nothing, partial(self._merge, part)) for part in dormant.note_parts
+            ],
             prepare=self._prepare,
             tasks=[self._run],
             metrics=[no_data(lambda: dormant.metrics)],

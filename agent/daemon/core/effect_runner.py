@@ -9,7 +9,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, assert_never
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.daemon.core.ledger_interface import Ledgers, Pay
 from agent.daemon.core.sum_effects import Step, SumEffects
 from agent.drivers.blobs.blob_store import BlobStore
@@ -41,9 +41,9 @@ from agent.logic.site.site_events_and_effects import (
     GatewayChanged,
     JobEventReceived,
     LoadModel,
+    LogMessage,
     MemberMoved,
     MeshLeft,
-    Noted,
     OrderInstaller,
     PauseFetch,
     Persist,
@@ -62,7 +62,7 @@ from agent.logic.training.egress_policy import full_text
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
     LocalData,
-    RowTrialReply,
+    RowDryRunReply,
     TrainProgress,
     UpdatesRejected,
 )
@@ -137,7 +137,7 @@ class EffectRunner:
         mesh: MeshClient,
         blobs: BlobStore,
         trainers: Trainers,
-        datasets: dict[str, DatasetPart],
+        datasets: dict[str, DatasetSection],
         samples_dir: Path,
         ledgers: Ledgers,
     ) -> None:
@@ -279,7 +279,7 @@ class EffectRunner:
                     trusted()
             case ReviewsChanged():
                 self.on_reviews()
-            case Noted(text, is_warning):
+            case LogMessage(text, is_warning):
                 _log.log(logging.WARNING if is_warning else logging.INFO, "%s", text)
             case Persist() | job.StoreBytes():
                 raise AssertionError(f"{effect} is carried out by the driver")
@@ -523,7 +523,7 @@ class EffectRunner:
                 await self._new_rows.failed(the_job, data, partial(self._read_rows, the_job, data.cycle))
             raise
 
-    async def try_rows(self, the_job: Job, rows_max: int, *, is_asked: bool) -> RowTrialReply:
+    async def try_rows(self, the_job: Job, rows_max: int, *, is_asked: bool) -> RowDryRunReply:
         """See ``Trainers.try_rows`` and ``_data``. Nothing leaves the site, so nothing is charged."""
         if the_job.base and not self._blobs.is_held(Digest(the_job.base)):  # it is fetched only after the approval
             the_job = replace(the_job, base=b"")

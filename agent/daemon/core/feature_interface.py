@@ -16,14 +16,14 @@ from agent.config.announced_addresses import Location
 from agent.config.data_origins import live_origins
 from agent.config.holding_kinds import HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.data_provenance import NO_DATA, RECIPIENT, Answerer, Origins, Outlet, declared
+from agent.daemon.api.data_provenance import NO_DATA, RECIPIENT, Answerer, DataOutput, Origins, declared
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.logins import Serve
 from agent.daemon.api.roles import View
 from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.capabilities import capabilities_after
 from agent.daemon.core.effect_runner import EffectRunner
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.holdings import Finder, Holdings
 from agent.daemon.core.last_run import LastRunFile
 from agent.daemon.core.lifecycle import Lifecycle
@@ -40,7 +40,7 @@ from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.reloading import Reconfigure, Reloading
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.state_machine_driver import Driver
-from agent.daemon.core.witness_records import NotePart, SealedNotes
+from agent.daemon.core.witness_records import RecordContributor, WitnessRecords
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
@@ -73,7 +73,7 @@ Task = Callable[[], Coroutine[Any, Any, None]]
 class Feature:
     """What a feature adds to the site. A subclass also has the parts that later features use.
 
-    Each ``Outlet`` says what it derives from, and the core withholds it from those who may not get that.
+    Each ``DataOutput`` says what it derives from, and the core withholds it from those who may not get that.
     """
 
     routes: Sequence[web.RouteDef] = ()
@@ -84,11 +84,11 @@ class Feature:
     """The questions of other sites that the feature answers, each made with ``answer_with``."""
     calls: Sequence[Callable[[Handle], Handle]] = ()
     """Each function wraps a handler: it answers some calls of other sites, and passes the rest to that handler."""
-    checks: Sequence[Outlet[Iterable[Finding]]] = ()
+    checks: Sequence[DataOutput[Iterable[Finding]]] = ()
     """Health checks. Their findings are shown by the doctor, the status and the web UI, and are sent as alerts."""
-    slow_checks: Sequence[Outlet[Iterable[Finding]]] = ()
+    slow_checks: Sequence[DataOutput[Iterable[Finding]]] = ()
     """Checks that run only for the doctor and for alerts, because the status may be read every second."""
-    status: Outlet[Awaitable[JsonObject]] | None = None
+    status: DataOutput[Awaitable[JsonObject]] | None = None
     """Returns the feature's keys of ``atoll status --json``, as an object of its own class."""
     processes: Callable[[], list[Process]] = list
     """Returns the feature's rows among the ``processes`` of ``atoll status``."""
@@ -99,7 +99,7 @@ class Feature:
     """What the feature needs or holds at a site. Push, apply, drain, move, retire and backup ask before they act."""
     login_servers: Mapping[Purpose, Serve] = field(default_factory=dict)
     """What serves the connections of logins that come for another purpose than the admin API."""
-    note_parts: Sequence[NotePart] = ()
+    note_parts: Sequence[RecordContributor] = ()
     """Its shares of the sealed note that other sites keep for this one."""
     resume: Callable[[], Awaitable[None]] | None = None
     """Of a feature that is wired on demand: reads what the last run has stored. Awaited right after the wiring if the
@@ -108,7 +108,7 @@ class Feature:
     """Awaited once the admin socket is open, before any of the ``tasks`` runs."""
     tasks: Sequence[Task] = ()
     """They run from when the admin socket is open until the site stops; an exception stops the site."""
-    metrics: Sequence[Outlet[str]] = ()
+    metrics: Sequence[DataOutput[str]] = ()
     """Each returns metrics in the Prometheus text format."""
     reconfigure: Sequence[Reconfigure] = ()
     """Each gets the settings whenever keys that are declared with ``is_live`` have changed."""
@@ -156,7 +156,7 @@ class Core:
     effect_runner: EffectRunner
     driver: Driver
     last_run: LastRunFile
-    notes: SealedNotes
+    notes: WitnessRecords
 
     def __post_init__(self) -> None:
         """Begin without features."""
@@ -225,10 +225,10 @@ class Core:
         """The restrictions on the site's recent frames, samples and requests, to which ``requests`` are added."""
         return self._restrictions.note([*self.live_origins(), *requests], monotonic_s())
 
-    def findings(self, reader: Reader) -> list[Finding]:
+    def findings(self, reader: Audience) -> list[Finding]:
         """What the checks of all features find now for this reader, as far as the present recipient may get it."""
-        recipient = ALERT_RECEIVER if reader is Reader.ALERTS else RECIPIENT.get()
-        is_thorough = Reader.STATUS not in reader
+        recipient = ALERT_RECEIVER if reader is Audience.ALERTS else RECIPIENT.get()
+        is_thorough = Audience.STATUS not in reader
         if is_thorough:
             for feature in self.features:
                 feature.wake_if_used()
@@ -236,7 +236,7 @@ class Core:
         if is_thorough:
             checks += [check for feature in self.features for check in feature.slow_checks]
         found = [finding for check in checks for finding in told_findings(check, recipient)]
-        if reader is Reader.DOCTOR:
+        if reader is Audience.DOCTOR:
             found += withheld_notice(chain(*(check.origins() for check in checks)), recipient)
         return [finding for finding in found if finding.readers & reader]
 

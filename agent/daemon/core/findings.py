@@ -18,7 +18,7 @@ all sites find the same, and one of them sends it. ``elsewhere``: another site t
 _CLAUSE_END = re.compile(r"[:;,] ")
 
 
-class Reader(Flag):
+class Audience(Flag):
     """Where a finding appears. Only the doctor shows findings that are ok or not measured."""
 
     DOCTOR = auto()
@@ -39,7 +39,7 @@ class Finding(Struct):
     remedy: str = ""
     """Not shown if the finding is ok."""
     scope: Scope = "site"
-    readers: Reader = Reader.ALL
+    readers: Audience = Audience.ALL
     title: str = ""
     """What the doctor calls the check, if not by its code."""
     reasons: Sequence[str] = ()

@@ -19,7 +19,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.site.site import Site
 from agent.wire.answers.holdings import HoldingRow, HoldingRows, SiteHoldings
-from agent.wire.question_types import HoldingsWanted
+from agent.wire.question_types import HoldingsRequest
 from agent.wire.questions import HOLDINGS
 
 ASKING_S_MAX = 8.0
@@ -41,14 +41,14 @@ class Change(Struct):
         return is_lost or self.operation not in ("deploy", "move")
 
 
-class Uncertain(NamedTuple):
+class PossibleHolding(NamedTuple):
     """Something that a site may hold."""
 
     name: str
     why: str
 
 
-Found = Iterable[str | Uncertain]
+Found = Iterable[str | PossibleHolding]
 Finder = Callable[[SiteId, Change], Found | Awaitable[Found]]
 """Names a site's things of one kind. The site is this one, unless the kind ``is_known_to_members``."""
 
@@ -79,13 +79,13 @@ class Holdings:
         )
         return known + told
 
-    async def find(self, kind: HoldingKind, site: SiteId, change: Change) -> list[str | Uncertain]:
+    async def find(self, kind: HoldingKind, site: SiteId, change: Change) -> list[str | PossibleHolding]:
         """Return the things of one kind, as far as the present recipient may know them."""
         if kind not in self._finders:
-            return [Uncertain("", "it has not started yet")]
+            return [PossibleHolding("", "it has not started yet")]
         finder, origins = self._finders[kind]
         if not RECIPIENT.get().may_get(origins()):
-            return [Uncertain("", "a residency or minimum privacy level keeps that from this site")]
+            return [PossibleHolding("", "a residency or minimum privacy level keeps that from this site")]
         found = finder(site, change)
         return [*(await found if isinstance(found, Awaitable) else found)]
 
@@ -105,7 +105,7 @@ class Holdings:
     async def _ask(self, site: SiteId, change: Change, timeout_s: float) -> list[HoldingRow]:
         if site == self._site.me:
             return await self._rows(site, change, is_known_to_members=False)
-        wanted: HoldingsWanted = {
+        wanted: HoldingsRequest = {
             "operation": change.operation,
             "lost_models": change.lost_models,
             "stream_models": dict(change.stream_models),

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Mapping
 from random import Random
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.drivers.database.store import Store
 from agent.drivers.training.processes import TrainingResult
 from agent.foundation.ids import JobId
@@ -26,7 +26,7 @@ class Ledgers:
         self,
         store: Store,
         jobs: SiteJobs,
-        datasets: Mapping[str, DatasetPart],
+        datasets: Mapping[str, DatasetSection],
         rng: Random,
         submitted_s: Callable[[JobId], float],
         *,

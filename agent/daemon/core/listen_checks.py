@@ -9,7 +9,7 @@ import socket
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack
 
-from agent.config.sections.network import ListenPart
+from agent.config.sections.network import ListenSection
 from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.drivers.network.privileged_ports import NEEDED
 from agent.foundation.errors import ConfigError
@@ -20,7 +20,7 @@ def host_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def require_certificate(listen: ListenPart) -> None:
+def require_certificate(listen: ListenSection) -> None:
     """Check the certificate for applications, if there is one.
 
     Raises:
@@ -31,7 +31,7 @@ def require_certificate(listen: ListenPart) -> None:
 
 
 def require_free(
-    listen: ListenPart, mesh_hosts: Sequence[str], kept: Collection[str] = (), held: Collection[int] = ()
+    listen: ListenSection, mesh_hosts: Sequence[str], kept: Collection[str] = (), held: Collection[int] = ()
 ) -> None:
     """Check that every port of this site can be bound.
 

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 from aiohttp import web
 
-from agent.daemon.api.data_provenance import Outlet, answering, itemized
+from agent.daemon.api.data_provenance import DataOutput, answering, itemized
 from agent.daemon.api.roles import PageRoute, with_handler
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.site_questions import recipient_at
@@ -41,7 +41,7 @@ class RecentRestrictions:
         return [*self._seen_at]
 
 
-def guarded(outlet: Outlet[Awaitable[T]]) -> Callable[..., Awaitable[T]]:
+def guarded(outlet: DataOutput[Awaitable[T]]) -> Callable[..., Awaitable[T]]:
     """Return a handler that refuses the recipients who may not get its answer."""
 
     async def answer(*arguments: Any) -> T:
@@ -54,7 +54,7 @@ def guarded(outlet: Outlet[Awaitable[T]]) -> Callable[..., Awaitable[T]]:
 
 def guarded_route(route: web.RouteDef) -> web.RouteDef:
     """Guard a route that says what it derives from, as each route for viewers does."""
-    return _with_handler(route, guarded(route.handler)) if isinstance(route.handler, Outlet) else route
+    return _with_handler(route, guarded(route.handler)) if isinstance(route.handler, DataOutput) else route
 
 
 def for_its_role(route: web.RouteDef) -> web.RouteDef:
@@ -74,7 +74,7 @@ def _with_handler(route: web.RouteDef, handler: Callable[..., Any]) -> web.Route
     return with_handler(route, itemized(handler))
 
 
-def told_findings(check: Outlet[Iterable[Finding]], recipient: Recipient) -> Iterable[Finding]:
+def told_findings(check: DataOutput[Iterable[Finding]], recipient: Recipient) -> Iterable[Finding]:
     """Yield the findings that ``recipient`` may get, with their origins. Others leave no trace: that would tell too."""
     common = () if check.is_itemized else tuple(check.origins())
     for found in check():
@@ -94,7 +94,7 @@ def withheld_notice(origins: Iterable[Origin], recipient: Recipient) -> list[Fin
     return [Finding("withheld", "not_measured", evidence)] if names else []
 
 
-def told_metrics(render: Outlet[str]) -> str:
+def told_metrics(render: DataOutput[str]) -> str:
     """Return the metrics that the site's monitoring may get."""
     closed = [f'{origin.kind}="{origin.name}"' for origin in render.origins() if not VIEWER.may_get([origin])]
     if not closed:

@@ -14,7 +14,7 @@ import socket
 import struct
 from typing import Final
 
-from agent.config.sections.network import ListenPart
+from agent.config.sections.network import ListenSection
 from agent.drivers.system.systemd import Notifier, kept_descriptors
 
 HTTP, GRPC = "http", "grpc"
@@ -26,7 +26,7 @@ _RETURN_SECOND: Final = struct.pack("=HBBI", 0x06, 0, 0, 1)
 """``BPF_RET | BPF_K`` with 1: the number of the socket to use. If there is none with it, the kernel uses the others."""
 
 
-def taken_over(listen: ListenPart) -> dict[str, socket.socket]:
+def taken_over(listen: ListenSection) -> dict[str, socket.socket]:
     """Return the sockets of the previous agent process, by name, without those whose address was changed."""
     taken = {}
     for name, descriptor in kept_descriptors(os.environ):
@@ -40,7 +40,7 @@ def taken_over(listen: ListenPart) -> dict[str, socket.socket]:
     return taken
 
 
-def opened(listen: ListenPart, notifier: Notifier, name: str) -> socket.socket | None:
+def opened(listen: ListenSection, notifier: Notifier, name: str) -> socket.socket | None:
     """Open a socket, and have systemd keep it if systemd runs the agent; None if the gateway is to open its own.
 
     Raises:
@@ -71,7 +71,7 @@ def opened(listen: ListenPart, notifier: Notifier, name: str) -> socket.socket |
     return listening
 
 
-def _address(listen: ListenPart, name: str) -> tuple[int, tuple[object, ...] | None]:
+def _address(listen: ListenSection, name: str) -> tuple[int, tuple[object, ...] | None]:
     """Family and address to bind; no address if there is no such port, or the host's name has several addresses."""
     port = {HTTP: listen.http_port, GRPC: listen.grpc_port}.get(name, 0)
     found = socket.getaddrinfo(listen.http_host, port, type=socket.SOCK_STREAM)

@@ -46,7 +46,7 @@ from agent.logic.site.upgrade import MEMORY_KEY as UPGRADE_KEY
 from agent.logic.training.ledger_rows import FORMER_KEY, LOSS_KEY
 from agent.wire.catalog_documents import RANGES_MAX, Document, Job, Key, ModelVersion, Stamp
 from agent.wire.data_report import DataReport
-from agent.wire.membership_records import Gate, Passport, Signed, Stage
+from agent.wire.membership_records import CertificateChain, FailedCheck, Signed, Stage
 from agent.wire.mesh_calls import Introduction, MetricCounts, UpdateParts
 from agent.wire.messagepack_codec import unpack
 
@@ -202,7 +202,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     )
     peers = _decoded(
         rows["peers"],
-        lambda row: Introduction(unpack(Passport, row["passport"]), Signed(row["record"], row["signature"])),
+        lambda row: Introduction(unpack(CertificateChain, row["passport"]), Signed(row["record"], row["signature"])),
     )
     documents = _decoded(rows["documents"], lambda row: unpack(Document, row["document"]))
     held = frozenset(blobs.list())
@@ -238,7 +238,7 @@ def _rollout_state(row: Row) -> tuple[str, tuple[bytes, RolloutState]]:
     counts = unpack(RequestCounts, row["counts"]) if row["counts"] else NO_COUNTS
     observation = unpack(Observation, row["observation"]) if row["observation"] else NO_OBSERVATION
     try:
-        state = RolloutState(Stage(row["stage"]), Gate(row["gate"]), row["reason"], counts, observation)
+        state = RolloutState(Stage(row["stage"]), FailedCheck(row["gate"]), row["reason"], counts, observation)
     except ValueError as error:
         raise Malformed(f"rollout of {row['model']}", why=str(error)) from None
     return row["model"], (row["rollout"], state)

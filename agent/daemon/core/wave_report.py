@@ -18,7 +18,7 @@ from agent.logic.catalog.rollout_conditions import (
 )
 from agent.wire.answers.waves import ConditionCheck, OwnProgress, Waves, WaveSite
 from agent.wire.catalog_documents import Rollout
-from agent.wire.membership_records import Condition, Gate, RolloutProgress, Stage
+from agent.wire.membership_records import Condition, FailedCheck, RolloutProgress, Stage
 
 _NO_PROGRESS = RolloutProgress(b"", Stage.WAITING)
 
@@ -52,7 +52,7 @@ def wave_report(
             name=peer.name,
             presence="this site" if peer.site == me else peer.presence,
             stage=told.stage.name.lower(),
-            gate="" if told.gate is Gate.NONE else told.gate.name.lower(),
+            gate="" if told.gate is FailedCheck.NONE else told.gate.name.lower(),
             measured=[KEYS[condition] for condition in find_passed([told]) & checked],
         )
         add_details(site, told)

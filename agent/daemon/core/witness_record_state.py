@@ -19,12 +19,12 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.state_entries import StateFile
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost, pack, unpack
-from agent.wire.witness_record_messages import Note, Witnesses
+from agent.wire.witness_record_messages import Witnesses, WitnessRecord
 
 SECRET_FILE: Final = "note.secret"  # noqa: S105 - a file's name
 """In the identity folder: the secret, followed by its SHA-256."""
 STATE_KEY: Final = "note_state"
-"""The ``meta`` row with the ``NoteState``."""
+"""The ``meta`` row with the ``WitnessRecordState``."""
 AWAITED_KEY: Final = "note_awaited"
 """The ``meta`` row of a site that waits for its witnesses: the Unix time up to which its database is complete."""
 _SECRET_BYTES: Final = 32
@@ -33,7 +33,7 @@ _NONCE_BYTES: Final = 12
 _log = logging.getLogger("atoll.witnesses")
 
 
-class NoteState(Struct):
+class WitnessRecordState(Struct):
     """The last note that witnesses have acknowledged."""
 
     address: Annotated[bytes, AtMost(32)] = b""
@@ -44,7 +44,7 @@ class NoteState(Struct):
     """The digest of the last parts that enough witnesses have had."""
 
 
-class NoteKey:
+class WitnessRecordKey:
     """Seals and opens the notes of one site, under all identities that it has had."""
 
     def __init__(self, secret: bytes) -> None:
@@ -52,28 +52,28 @@ class NoteKey:
         self.address = hmac.digest(secret, b"address", "sha256")
         self._cipher = ChaCha20Poly1305(hmac.digest(secret, b"key", "sha256"))
 
-    def seal(self, note: Note) -> bytes:
+    def seal(self, note: WitnessRecord) -> bytes:
         """Encrypt and authenticate a note."""
         nonce = os.urandom(_NONCE_BYTES)
         return nonce + self._cipher.encrypt(nonce, pack(note), None)
 
-    def open(self, sealed: bytes) -> Note | None:
+    def open(self, sealed: bytes) -> WitnessRecord | None:
         """Return None for a note that is damaged or forged."""
         try:
-            return unpack(Note, self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], None))
+            return unpack(WitnessRecord, self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], None))
         except (InvalidTag, ValueError, Malformed):
             return None
 
 
-class NoteCopy:
+class LocalWitnessRecord:
     """The note in the state folder, which a restore on the same machine finds even without witnesses."""
 
-    def __init__(self, state_dir: Path, key: NoteKey) -> None:
+    def __init__(self, state_dir: Path, key: WitnessRecordKey) -> None:
         """The methods block."""
         self._path = state_dir / StateFile.SEALED_NOTE
         self._key = key
 
-    def read(self) -> Note | None:
+    def read(self) -> WitnessRecord | None:
         """Return None if there is none, or if it is damaged or another site's."""
         try:
             sealed = read_state_file(self._path, bytes, "")
@@ -85,7 +85,7 @@ class NoteCopy:
             _log.warning("%s is damaged or another site's, so only witnesses know what was revoked", self._path)
         return note
 
-    def write(self, note: Note) -> None:
+    def write(self, note: WitnessRecord) -> None:
         """A full disk must not keep the note from the witnesses, so an error is only logged."""
         try:
             replace_file(self._path, self._key.seal(note))
@@ -93,7 +93,7 @@ class NoteCopy:
             _log.error("the second copy of revocations, erasures and budgets cannot be written: %s", error)
 
 
-def load_note_key(keys: keystore.SiteKeys) -> NoteKey:
+def load_note_key(keys: keystore.SiteKeys) -> WitnessRecordKey:
     """Read the secret, or derive it from the site's key and store it. Blocks."""
     secret = _read_secret(keys.directory)
     if secret is None:
@@ -102,7 +102,7 @@ def load_note_key(keys: keystore.SiteKeys) -> NoteKey:
             _write_secret(keys.directory, secret)
         except OSError as error:  # a full disk must not keep the site from starting
             _log.error("%s cannot be written, so backups lack it until the next start: %s", SECRET_FILE, error)
-    return NoteKey(secret)
+    return WitnessRecordKey(secret)
 
 
 def ensure_note_secret(identity_dir: Path) -> bool:

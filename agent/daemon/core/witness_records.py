@@ -23,7 +23,13 @@ from agent.daemon.core.site_names import name_some
 from agent.daemon.core.startup_state_loading import token_seeds
 from agent.daemon.core.store_queries import read_meta
 from agent.daemon.core.witness_choice import WITNESSES, WitnessSet, choose_witnesses
-from agent.daemon.core.witness_record_state import AWAITED_KEY, STATE_KEY, NoteCopy, NoteKey, NoteState
+from agent.daemon.core.witness_record_state import (
+    AWAITED_KEY,
+    STATE_KEY,
+    LocalWitnessRecord,
+    WitnessRecordKey,
+    WitnessRecordState,
+)
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
@@ -42,7 +48,14 @@ from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.mesh_calls import Declined
 from agent.wire.messagepack_codec import pack, unpack
-from agent.wire.witness_record_messages import MERGED_MAX, PART_BYTES_MAX, KeepNote, NamedPart, Note, NoteKept
+from agent.wire.witness_record_messages import (
+    MERGED_MAX,
+    PART_BYTES_MAX,
+    NamedPart,
+    StoreWitnessRecord,
+    WitnessRecord,
+    WitnessRecordStored,
+)
 
 PUBLISH_S: Final = 5.0
 """A person waits this long for the witnesses; the note is sent on afterwards."""
@@ -63,7 +76,7 @@ SEARCHED_MAX: Final = 12
 _log = logging.getLogger("atoll.witnesses")
 
 
-class NotePart(Struct):
+class RecordContributor(Struct):
     """One feature's share of the note. A function that raises ``AtollError`` or ``OSError`` is called again."""
 
     name: str
@@ -99,31 +112,31 @@ class _Search:
     """A restored site's search for its notes. It goes on after the wait, because more witnesses may come back."""
 
     complete_until_s: float
-    stored: NoteState
+    stored: WitnessRecordState
     has_seeds: bool
     patient_until: float = 0.0
-    newest: Note | None = None
+    newest: WitnessRecord | None = None
     answers: dict[SiteId, bool] = field(default_factory=dict)
     """Whether each site that has given its notes and its catalog vouches that it has lost no note."""
     damaged: set[SiteId] = field(default_factory=set)
     is_proven: bool = False
 
 
-class SealedNotes:
+class WitnessRecords:
     """This site's note at its witnesses."""
 
-    def __init__(self, site: Site, store: Store, mesh: MeshClient, key: NoteKey, state_dir: Path) -> None:
+    def __init__(self, site: Site, store: Store, mesh: MeshClient, key: WitnessRecordKey, state_dir: Path) -> None:
         """Not for callers: use ``open``."""
         self._site = site
         self._store = store
         self._mesh = mesh
         self._key = key
-        self._copy = NoteCopy(state_dir, key)
-        self._parts: list[NotePart] = []
-        self._state = NoteState()
+        self._copy = LocalWitnessRecord(state_dir, key)
+        self._parts: list[RecordContributor] = []
+        self._state = WitnessRecordState()
         self._search: _Search | None = None
         self._contacts: defaultdict[SiteId, _Contact] = defaultdict(_Contact)
-        self._note = Note(0, (), ())
+        self._note = WitnessRecord(0, (), ())
         self._content: tuple[NamedPart, ...] = ()
         self._content_digest = b""
         self._findable: tuple[NamedPart, ...] = ()
@@ -142,7 +155,9 @@ class SealedNotes:
         """When this site last lost rows of its database, Unix time; 0: never."""
 
     @classmethod
-    async def open(cls, site: Site, store: Store, mesh: MeshClient, key: NoteKey, state_dir: Path) -> "SealedNotes":
+    async def open(
+        cls, site: Site, store: Store, mesh: MeshClient, key: WitnessRecordKey, state_dir: Path
+    ) -> "WitnessRecords":
         """Read the state, and whether the site must wait. Nothing is sent before ``run``."""
         notes = cls(site, store, mesh, key, state_dir)
         await notes._load()
@@ -150,7 +165,7 @@ class SealedNotes:
 
     async def _load(self) -> None:
         with suppress(Malformed):  # the witnesses are chosen anew
-            self._state = unpack(NoteState, await read_meta(self._store, STATE_KEY) or b"")
+            self._state = unpack(WitnessRecordState, await read_meta(self._store, STATE_KEY) or b"")
         self.lost_s = float(await read_meta(self._store, LOST_AT_KEY) or 0)
         if (complete_until_s := await read_meta(self._store, AWAITED_KEY)) is None:
             self._merged.set()
@@ -158,7 +173,7 @@ class SealedNotes:
             self._search = _Search(float(complete_until_s), self._state, bool(await token_seeds(self._store)))
 
     # --- for features ----------------------------------------------------------------------------
-    def add(self, part: NotePart) -> None:
+    def add(self, part: RecordContributor) -> None:
         """Call it while the features are wired. A feature that wakes later replaces the part of the same name."""
         names = [known.name for known in self._parts]
         if part.name in names:
@@ -345,7 +360,7 @@ class SealedNotes:
         if (changes := self._changes) != self._changes_read:
             content = await self._read_parts()
             if content != self._content:
-                await asyncio.to_thread(self._copy.write, Note(0, (), content))
+                await asyncio.to_thread(self._copy.write, WitnessRecord(0, (), content))
             self._content = content
             self._content_digest = sha256(b"".join(map(pack, self._content))).digest()
             self._changes_read = changes
@@ -356,7 +371,7 @@ class SealedNotes:
         if not is_same or self._version_seen > self._note.version:
             # The clock orders this note after those of a lost disk that have not turned up yet.
             known = max(self._note.version, self._state.version, self._version_seen)
-            self._note = Note(max(known + 1, int(wall_s() * 1000)), witnesses, self._content)
+            self._note = WitnessRecord(max(known + 1, int(wall_s() * 1000)), witnesses, self._content)
         if self._is_kept() or not witnesses:
             self._unkept_since = None
         elif self._unkept_since is None:
@@ -395,7 +410,7 @@ class SealedNotes:
                     await part.on_findable(note.part(part.name))
             self._findable = note.parts
 
-    async def _store_state(self, state: NoteState) -> None:
+    async def _store_state(self, state: WitnessRecordState) -> None:
         if state != self._state:
             await self._store.commit([Put("meta", {"key": STATE_KEY, "value": pack(state)})])
             self._state = state
@@ -445,9 +460,9 @@ class SealedNotes:
         is_searched = any(searched.site == member.site for searched in self._to_search())
         is_sent = not is_searched and member.site in note.witnesses and self._changes_read >= contact.merged_at
         sealed = self._key.seal(note) if is_sent else b""
-        request = KeepNote(self._key.address, tuple(contact.merged), sealed)
+        request = StoreWitnessRecord(self._key.address, tuple(contact.merged), sealed)
         _, reply = await self._mesh.call(member.site, member.record.endpoint, request, CALL_S)
-        if not isinstance(reply, NoteKept):
+        if not isinstance(reply, WitnessRecordStored):
             raise Refused("it did not accept the request", why=reply.reason if isinstance(reply, Declined) else "")
         if reply.unmerged:
             if len(contact.merged) >= MERGED_MAX:
@@ -476,12 +491,12 @@ class SealedNotes:
                 search.newest = note
             self.changed()
 
-    async def _merge_parts(self, note: Note) -> None:
+    async def _merge_parts(self, note: WitnessRecord) -> None:
         for part in self._parts:
             if content := note.part(part.name):
                 await part.merge(content)
 
-    def _take_answer(self, witness: SiteId, reply: NoteKept) -> None:
+    def _take_answer(self, witness: SiteId, reply: WitnessRecordStored) -> None:
         site, search = self._site, self._search
         assert search is not None, "the witness was searched"
         if self.is_waiting and witness not in site.synced_with and reply.catalog != digest8(site.catalog, site.trust):

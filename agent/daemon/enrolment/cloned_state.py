@@ -61,7 +61,7 @@ _log = logging.getLogger("atoll.joining")
 Place = tuple[str, int]
 
 
-class CopiedState:
+class ClonedState:
     """One site's state folder, which may be a copy."""
 
     def __init__(self, settings: SiteSettings, keys: SiteKeys, trust: TrustLog, book: Sequence[Introduction]) -> None:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.enrolment import overview
-from agent.daemon.enrolment.cloned_state import CopiedState
+from agent.daemon.enrolment.cloned_state import ClonedState
 from agent.daemon.enrolment.issuer import EnrolmentIssuer
 from agent.daemon.trust.join_server import JoinServer
 from agent.logic.site.site_events_and_effects import MeshLeft
@@ -20,7 +20,7 @@ class EnrolmentFeature(Feature):
     issuer: EnrolmentIssuer
 
 
-async def wire_enrolment(core: Core, joining: JoinServer, state: CopiedState) -> EnrolmentFeature:
+async def wire_enrolment(core: Core, joining: JoinServer, state: ClonedState) -> EnrolmentFeature:
     """Call it before the site's machine starts: a copy must not send anything."""
 
     async def enrol_if_copy() -> None:

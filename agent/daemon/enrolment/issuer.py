@@ -30,7 +30,7 @@ from agent.foundation.errors import Malformed, Refused, Unreachable, UsageError
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.ids import ID_BYTES, SiteId, short
 from agent.logic.identity.certificates import EXPIRED_GRACE, Identity, verify_passport
-from agent.logic.identity.enrolment.admissions import Admission, Admissions, Terms, keys_in_force
+from agent.logic.identity.enrolment.admissions import Admission, Admissions, AdmissionTerms, keys_in_force
 from agent.logic.identity.enrolment.requests import ADDRESSES_MAX, EnrolReply, EnrolRequest, check_request
 from agent.logic.identity.enrolment.waiting_machines import WaitingMachines
 from agent.logic.membership.member_addresses import addresses_of, is_hidden
@@ -40,7 +40,7 @@ from agent.wire.answers.enrolment import MachineDecided, Machines, WaitingMachin
 from agent.wire.catalog_documents import EnrolmentKey
 from agent.wire.documents.kinds import key_of
 from agent.wire.messagepack_codec import pack, unpack
-from agent.wire.question_types import AdmissionsCopied, AdmissionsPage, AdmissionsWanted, KeyUses
+from agent.wire.question_types import AdmissionsCopied, AdmissionsPage, AdmissionsRequest, KeyUses
 from agent.wire.questions import ACCEPT, ADMISSIONS, CHALLENGE, COPY_ADMISSIONS, ENROLLED, NOTHING, REJECT, WAITING
 
 ROWS = "enrolled "
@@ -72,7 +72,7 @@ class EnrolmentIssuer:
 
         When it changes, other issuers know that positions in ``Admissions.in_order`` are new.
         """
-        self._copied: dict[str, AdmissionsWanted] = {}
+        self._copied: dict[str, AdmissionsRequest] = {}
         """How far each other issuer's admissions were copied."""
 
     async def load(self) -> None:
@@ -158,7 +158,7 @@ class EnrolmentIssuer:
         credentials = self._joining.credentials(request, claims, [admitted.site for admitted in unseen])
         return pack(EnrolReply("admitted", issuers=self.addresses(), credentials=credentials))
 
-    def _wait(self, machine: SiteId, request: EnrolRequest, terms: Terms, address: str) -> EnrolReply:
+    def _wait(self, machine: SiteId, request: EnrolRequest, terms: AdmissionTerms, address: str) -> EnrolReply:
         self._admissions.require_room(terms, machine)
         now_s = wall_s()
         waiting = self._waiting.heard(machine, request, terms, address, now_s)
@@ -167,16 +167,16 @@ class EnrolmentIssuer:
         again_s = self._waiting.again_s(waiting)
         return EnrolReply("rejected" if waiting.is_rejected else "waiting", again_s, self.addresses())
 
-    def _terms(self, request: EnrolRequest) -> Terms:
+    def _terms(self, request: EnrolRequest) -> AdmissionTerms:
         """Return the terms of the request's enrolment key; raises ``Refused`` if that key admits nobody now."""
         if request.original is not None:
-            return Terms.of_copy(self._original(request))
+            return AdmissionTerms.of_copy(self._original(request))
         trust = self._site.trust
         for key in self.enrolment_keys():
             if key.public_key == request.key and self.has_admin(key):
                 if trust.jurisdictions and key.jurisdiction not in trust.jurisdictions:
                     raise Refused(f"new sites may no longer be in {key.jurisdiction}")
-                return Terms.of_key(key, wall_s())
+                return AdmissionTerms.of_key(key, wall_s())
         raise Refused(
             "this site knows no such enrolment key",
             why="it has not arrived here yet, another key has its name now, or its admin was removed",
@@ -209,13 +209,13 @@ class EnrolmentIssuer:
             return False
         return answer.site == original.site.hex()
 
-    def _to_collect(self, terms: Terms, machine: SiteId) -> Admission | None:
+    def _to_collect(self, terms: AdmissionTerms, machine: SiteId) -> Admission | None:
         found = self._admissions.to_collect(terms.key, machine, wall_s())
         if found and not found.replaces and self._joining.sites_named(found.name) - {machine}:
             return None  # a site has joined under that name since
         return found
 
-    async def _admit(self, machine: SiteId, terms: Terms, name: str, *, replaces: bool = False) -> Admission:
+    async def _admit(self, machine: SiteId, terms: AdmissionTerms, name: str, *, replaces: bool = False) -> Admission:
         """Decide, and store the admission; raises as ``Admissions.check``."""
         if name == self._site.identity.claims.name:
             raise Refused(f"the name {name} is this issuer's own", mend="choose another name")

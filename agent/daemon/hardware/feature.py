@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
-from agent.config.sections.site import HardwarePart
+from agent.config.sections.site import HardwareSection
 from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding
@@ -50,7 +50,7 @@ def wire_hardware(core: Core) -> HardwareFeature:
     )
 
 
-def detected_hardware(part: HardwarePart) -> Hardware:
+def detected_hardware(part: HardwareSection) -> Hardware:
     """The hardware, and whether the power budget can be kept."""
     found = detect_hardware(part.profile, part.profiles_dir)
     if part.power_budget_w and (why := why_unknown()):

@@ -13,7 +13,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.ticks import sleep_until_tick
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.logic.hardware.load_shedding import ALL, SHED, GpuHeat, Throttle
-from agent.logic.hardware.machine_type_profiles import ThermalPart
+from agent.logic.hardware.machine_type_profiles import ThermalSection
 from agent.logic.site.site_events_and_effects import Throttled
 from agent.wire.answers.status import SensorReadings, Throttling
 
@@ -29,7 +29,11 @@ class MachineSensors:
     """The latest readings, and what follows from them."""
 
     def __init__(
-        self, thermal: ThermalPart | None, budget_w: float, feed: Callable[[Throttled], object], root: Path = Path("/")
+        self,
+        thermal: ThermalSection | None,
+        budget_w: float,
+        feed: Callable[[Throttled], object],
+        root: Path = Path("/"),
     ) -> None:
         """Start without readings.
 

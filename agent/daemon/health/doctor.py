@@ -6,7 +6,7 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute
-from agent.daemon.core.findings import Finding, Reader, in_order
+from agent.daemon.core.findings import Audience, Finding, in_order
 from agent.wire.answers.health import CheckRow, Checks
 
 RELEASED_ORDER = """
@@ -22,7 +22,7 @@ RELEASED_ORDER = """
 class AdminDoctor:
     """Shows the findings of all features."""
 
-    def __init__(self, findings: Callable[[Reader], Iterable[Finding]]) -> None:
+    def __init__(self, findings: Callable[[Audience], Iterable[Finding]]) -> None:
         self._findings = findings
 
     async def doctor(self) -> list[CheckRow]:
@@ -35,7 +35,7 @@ class AdminDoctor:
                 mend="" if finding.severity == "ok" else finding.remedy,
                 result=finding.result,
             )
-            for finding in in_order(self._findings(Reader.DOCTOR), RELEASED_ORDER.split())
+            for finding in in_order(self._findings(Audience.DOCTOR), RELEASED_ORDER.split())
         ]
 
     def routes(self) -> list[web.RouteDef]:

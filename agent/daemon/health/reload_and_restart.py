@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from agent.daemon.api.data_provenance import Answerer, answer_with
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.reloading import Reloading
 from agent.daemon.core.restart import require_startable
@@ -31,7 +31,7 @@ class ReloadAndRestart:
         """Settings that wait for a restart are no alert, because the restart is the operator's own plan."""
         if waiting := waiting_for_restart(self._reloading.needs_restart):
             remedy = f"atoll restart {self._site.identity.claims.name}"
-            yield Finding("restart", "advice", waiting, remedy, readers=~Reader.ALERTS)
+            yield Finding("restart", "advice", waiting, remedy, readers=~Audience.ALERTS)
         if self._site.settings.maintenance.windows:
             yield Finding("maintenance", "ok", self._why_outside_window() or "a maintenance window is open", "")
 

@@ -10,7 +10,7 @@ from agent.daemon.api.data_provenance import itemized
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.findings import Finding, Reader, in_order
+from agent.daemon.core.findings import Audience, Finding, in_order
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.health.drain import Drain
 from agent.daemon.models.serving_supervisor import GatewayProcess
@@ -43,7 +43,9 @@ class AdminStatus:
         claims = site.identity.claims
         states = [member.state for member in site.swim.members().values()]
         state, why = self._state()
-        findings = [finding for finding in core.findings(Reader.STATUS) if state == "ready" or not finding.needs_ready]
+        findings = [
+            finding for finding in core.findings(Audience.STATUS) if state == "ready" or not finding.needs_ready
+        ]
         own = SiteState(
             site=site.me.hex(),
             name=claims.name,

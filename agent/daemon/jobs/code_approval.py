@@ -16,7 +16,7 @@ from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.revoked_code import copy_revocations
 from agent.daemon.core.state_machine_driver import Driver
-from agent.daemon.core.witness_records import SealedNotes
+from agent.daemon.core.witness_records import WitnessRecords
 from agent.daemon.models.loading import shown
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
@@ -70,7 +70,7 @@ class AdminCode(Struct):
     blobs: BlobStore
     mesh: MeshClient
     state_dir: Path
-    notes: SealedNotes | None = None
+    notes: WitnessRecords | None = None
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def code(self) -> list[CodeRow]:

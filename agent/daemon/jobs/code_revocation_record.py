@@ -3,14 +3,14 @@
 from typing import Annotated
 
 from agent.daemon.core.startup_state_loading import read_decided_code
-from agent.daemon.core.witness_records import NotePart
+from agent.daemon.core.witness_records import RecordContributor
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.drivers.database.store import Store
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest
 from agent.logic.site.code_permission import REFUSED_KEY
 from agent.logic.site.jobs import JOBS_MAX
-from agent.logic.site.site_events_and_effects import WitnessesHeard
+from agent.logic.site.site_events_and_effects import RevocationsRestored
 from agent.wire.membership_records import Identifier
 from agent.wire.messagepack_codec import AtMost, pack, unpack
 
@@ -24,7 +24,7 @@ class _Revocations(Struct):
     latest: Annotated[tuple[_Revocation, ...], AtMost(JOBS_MAX)]
 
 
-def code_part(code: AdminCode, store: Store) -> NotePart:
+def code_part(code: AdminCode, store: Store) -> RecordContributor:
     """A note never approves code, and does not undo an approval that came after its revocation."""
     permission = code.driver.site.code_permission
 
@@ -40,7 +40,7 @@ def code_part(code: AdminCode, store: Store) -> NotePart:
             if max(stored.get(digest, 0), permission.approved.get(digest, 0)) < revocation.revoked_at:
                 await code.store_decision(digest.hex(), is_approved=False)
 
-    async def conclude(_: bool) -> None:  # noqa: FBT001 - the signature of ``NotePart.conclude``
-        code.driver.feed(WitnessesHeard())
+    async def conclude(_: bool) -> None:  # noqa: FBT001 - the signature of ``RecordContributor.conclude``
+        code.driver.feed(RevocationsRestored())
 
-    return NotePart("code", read, merge, conclude)
+    return RecordContributor("code", read, merge, conclude)

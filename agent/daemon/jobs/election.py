@@ -18,7 +18,16 @@ from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.rounds.aggregator_takeover import NOT_ALLOWED, NOT_APPROVED, STILL_FETCHING, STILL_READING
 from agent.logic.site.site import Site
 from agent.wire.answers.jobs import CommitteeMember, ElectionObstacle, Vacancy, VacantTime
-from agent.wire.mesh_calls import Buried, Call, Declined, Read, ReadReply, Reply, Standing, StandingWanted
+from agent.wire.mesh_calls import (
+    Call,
+    Declined,
+    JobProgressReply,
+    JobProgressRequest,
+    JobTombstone,
+    Read,
+    ReadReply,
+    Reply,
+)
 
 ASK_TIMEOUT_MAX_S = 5.0
 """A person is waiting."""
@@ -30,7 +39,7 @@ class MemberReport(Struct):
     """What one member of a committee says."""
 
     name: str
-    standing: Standing | None = None
+    standing: JobProgressReply | None = None
     """None if it says nothing, or is of an older version."""
     silent_because: str = ""
     """Why it does not vote; empty if it does."""
@@ -76,9 +85,9 @@ async def sites_that_know_end(site: Site, mesh: MeshClient, machine: JobMachine)
     members = {name_of(site, member.site): member for member in site.swim.members().values() if member.state == "alive"}
 
     async def knows_end(name: str) -> bool:
-        member, call = members[name], StandingWanted(machine.job.id)
+        member, call = members[name], JobProgressRequest(machine.job.id)
         _, reply = await mesh.call(member.site, member.record.endpoint, call, ASK_TIMEOUT_MAX_S)
-        return isinstance(reply, Buried) or end_in(reply) is not None
+        return isinstance(reply, JobTombstone) or end_in(reply) is not None
 
     found = await ask_fleet(members, knows_end, wait_s=ASK_TIMEOUT_MAX_S, sites_max=None)
     return sorted(name for name, has_ended in found.answers.items() if has_ended)
@@ -148,7 +157,7 @@ def _no_majority(job: str, members: int, silent: Sequence[str], gone: set[str]) 
     )
 
 
-def _no_candidate(standings: Mapping[str, Standing], away: Sequence[str]) -> tuple[str, str, str]:
+def _no_candidate(standings: Mapping[str, JobProgressReply], away: Sequence[str]) -> tuple[str, str, str]:
     reasons = Counter[str]()
     for standing in standings.values():  # they nominate the same sites
         reasons |= Counter(dict(standing.declined))
@@ -192,8 +201,8 @@ async def _ask(site: Site, mesh: MeshClient, machine: JobMachine, who: SiteId) -
             return None
 
     # An older version knows only the second call.
-    told, read = await asyncio.gather(call(StandingWanted(machine.job.id)), call(Read(machine.job.id)))
-    if isinstance(told, Standing):
+    told, read = await asyncio.gather(call(JobProgressRequest(machine.job.id)), call(Read(machine.job.id)))
+    if isinstance(told, JobProgressReply):
         return MemberReport(name, told, told.cannot_vote)
     if isinstance(read, ReadReply):
         return MemberReport(name)

@@ -13,7 +13,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.api.data_provenance import answer_with, itemized
 from agent.daemon.api.roles import LoginRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
+from agent.daemon.core.findings import Audience, Finding, for_each, problem_if
 from agent.daemon.core.holdings import Finder
 from agent.daemon.core.ledger_interface import Ledgers
 from agent.daemon.jobs import result_routes
@@ -159,7 +159,7 @@ def _checks(core: Core) -> Iterator[Finding]:
         for machine in core.site.site_jobs.machines.values()
         if machine.value is not None and machine.value.recoveries and not (machine.is_over or machine.job.repeat)
     )
-    yield from for_each("recovered-job", "advice", recovered, readers=Reader.STATUS)
+    yield from for_each("recovered-job", "advice", recovered, readers=Audience.STATUS)
 
 
 def _holdings(core: Core) -> dict[HoldingKind, Finder]:

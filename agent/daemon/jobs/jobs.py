@@ -48,7 +48,7 @@ from agent.foundation.fleet_answers import merge_unanswered
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.foundation.valid_name_patterns import JOB_ID
-from agent.logic.election.committee_selection import SIZES, Seat, choose_committee, choose_regions
+from agent.logic.election.committee_selection import SIZES, CommitteeCandidate, choose_committee, choose_regions
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.state.events import Observed
 from agent.logic.federation.state.history import OUTLIER, split_pooled
@@ -484,7 +484,7 @@ class AdminJobs:
             )
         return "; ".join(filter(None, found))
 
-    def _seats(self, spec: "JobSpec", needs: Capability) -> list[Seat]:
+    def _seats(self, spec: "JobSpec", needs: Capability) -> list[CommitteeCandidate]:
         """Living sites that may hold the register; unreachable ones only if there are no others."""
         site, is_protected = self._site, spec.is_protected
         candidates = [

@@ -15,7 +15,7 @@ from agent.daemon.core.site_names import name_of, name_some
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.logic.election.committee_selection import Seat, choose_substitute
+from agent.logic.election.committee_selection import CommitteeCandidate, choose_substitute
 from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job
@@ -56,7 +56,7 @@ def report_readiness(site: Site, arguments: Mapping[str, Any]) -> JobReadiness:
     return {"has_data": has_data, "can_begin": has_data and allows_code and context.can_aggregate()}
 
 
-async def plan_move(site: Site, questions: SiteQuestions, job: Job, seats: list[Seat]) -> MovePlan:
+async def plan_move(site: Site, questions: SiteQuestions, job: Job, seats: list[CommitteeCandidate]) -> MovePlan:
     """Ask the upgraded sites whether they can begin the job, if an older one might try.
 
     Raises:
@@ -84,7 +84,9 @@ async def plan_move(site: Site, questions: SiteQuestions, job: Job, seats: list[
     return decide_move(job, name_some(site, older), found, {name_of(site, seat.site): seat for seat in seats})
 
 
-def decide_move(job: Job, older: str, found: FleetAnswers[JobReadiness], seats: dict[str, Seat]) -> MovePlan:
+def decide_move(
+    job: Job, older: str, found: FleetAnswers[JobReadiness], seats: dict[str, CommitteeCandidate]
+) -> MovePlan:
     """Decide from the answers of the upgraded sites; ``older`` names the others.
 
     Raises:
@@ -112,7 +114,7 @@ def decide_move(job: Job, older: str, found: FleetAnswers[JobReadiness], seats: 
     return MovePlan(job, keeps_guard=job.evaluate_only, warning=f"{warning}; {mend}")
 
 
-def _seat_ready_site(job: Job, ready: list[Seat], seats: list[Seat]) -> Job:
+def _seat_ready_site(job: Job, ready: list[CommitteeCandidate], seats: list[CommitteeCandidate]) -> Job:
     """Give a ready site a seat: the committee is first to aggregate, so few older sites try before it."""
     is_seated = any(seat.site in job.committee for seat in ready)
     if is_seated or len(job.committee) == 1:  # an only member keeps its seat, because the job depends on it

@@ -20,7 +20,7 @@ from agent.wire.mesh_calls import (
     COHORT_TOLD_MAX,
     CohortReport,
     CohortReportEntry,
-    CohortWanted,
+    CohortRequest,
     Notice,
     NoticeReply,
     Reply,
@@ -161,7 +161,7 @@ class JobCohorts:
             return None
         try:
             _, reply = await self._mesh.call(
-                member.site, member.record.endpoint, CohortWanted(machine.job.id), ASK_TIMEOUT_S
+                member.site, member.record.endpoint, CohortRequest(machine.job.id), ASK_TIMEOUT_S
             )
         except AtollError:  # an older version, or out of reach from here
             return None

@@ -5,7 +5,7 @@ from collections.abc import Container, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.daemon.api.logins import LOGIN, this_site
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.job_warnings import read_last_check
@@ -66,7 +66,7 @@ class AdminJobResults:
         blobs: BlobStore,
         mesh: MeshClient,
         trainers: Trainers,
-        datasets: Mapping[str, DatasetPart],
+        datasets: Mapping[str, DatasetSection],
     ) -> None:
         """``trainers`` export a model that the job did not publish."""
         self._datasets = datasets

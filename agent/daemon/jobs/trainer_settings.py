@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from agent.config.sections.training import CodePart, TrainingPart
+from agent.config.sections.training import CodeSection, TrainingSection
 from agent.config.settings import SiteSettings
 from agent.drivers.system.training_extensions import load_launcher
 from agent.drivers.training.code_resource_monitor import CodeLimits
@@ -36,12 +36,12 @@ def _make_launcher(settings: SiteSettings, secret: bytes) -> RoundLauncher | Non
     return make(settings, secret)
 
 
-def limit_trainers(trainers: Trainers, part: TrainingPart) -> None:
+def limit_trainers(trainers: Trainers, part: TrainingSection) -> None:
     """Apply the limits that can change while the site runs."""
     trainers.limit(part.memory_bytes or None, _code_limits(part.code))
 
 
-def _code_limits(code: CodePart) -> CodeLimits:
+def _code_limits(code: CodeSection) -> CodeLimits:
     return CodeLimits(
         request_s=60.0 * code.minutes,
         memory_bytes=code.memory_mib << 20,

@@ -6,13 +6,13 @@ these rows. The totals are not told again, so a site that is restored meanwhile 
 
 from hashlib import sha256
 
-from agent.daemon.core.witness_records import NotePart
+from agent.daemon.core.witness_records import RecordContributor
 from agent.drivers.database.store import Store
 from agent.foundation.database_write_requests import Put
 from agent.logic.training.ledger_rows import NOTE_PART, UNREAD_NOTE_KEY
 
 
-def keep_unread_totals(store: Store) -> NotePart:
+def keep_unread_totals(store: Store) -> RecordContributor:
     """Return the part of the sealed note that stands in for that of the ledgers."""
 
     async def read() -> bytes:
@@ -21,4 +21,4 @@ def keep_unread_totals(store: Store) -> NotePart:
     async def merge(content: bytes) -> None:
         await store.commit([Put("meta", {"key": UNREAD_NOTE_KEY + sha256(content).hexdigest(), "value": content})])
 
-    return NotePart(NOTE_PART, read, merge)
+    return RecordContributor(NOTE_PART, read, merge)

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from agent.daemon.api.error_responses import late_failure
 from agent.daemon.api.logins import Login, Serve
 from agent.drivers.network import tls
-from agent.drivers.network.tls_handshake_limits import HandshakeGate
+from agent.drivers.network.tls_handshake_limits import HandshakeLimiter
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import AtollError, Busy, Malformed, NotFound, Refused
@@ -63,14 +63,14 @@ class _Handshake(asyncio.Protocol):
 
 
 class LoginListener:
-    """Each connection has one attempt, and ``HandshakeGate`` limits the rate of connections."""
+    """Each connection has one attempt, and ``HandshakeLimiter`` limits the rate of connections."""
 
     def __init__(self, keys: Callable[[], SiteKeys], identify: Identify, servers: Mapping[Purpose, Serve]) -> None:
         """``keys``: this site's, with its current certificate."""
         self._keys, self._identify, self._servers = keys, identify, servers
         self._shown = keys().chain
         self._context = tls.server_context(keys())
-        self._gate = HandshakeGate(lambda: _Handshake(self._begin), self._context, is_for_all=True, is_rated=True)
+        self._gate = HandshakeLimiter(lambda: _Handshake(self._begin), self._context, is_for_all=True, is_rated=True)
         self._unknown: dict[asyncio.Transport, asyncio.Task[None]] = {}
         self._known: dict[asyncio.Transport, tuple[Ed25519PublicKey, Login]] = {}
         self._logged = TokenBucket(LOGGED_AT_ONCE, LOGGED_PER_S)

@@ -7,7 +7,7 @@ from agent.drivers.mesh.routes import CHAIN_PATH
 from agent.drivers.mesh.server import Handle
 from agent.foundation.ids import SiteId
 from agent.logic.site.site import Site
-from agent.wire.membership_records import Closed
+from agent.wire.membership_records import InboundBlock
 from agent.wire.mesh_calls import Call, Declined, DialBack, DialedBack, Reply
 
 UNDER_WAY_MAX = 8
@@ -47,7 +47,7 @@ class DialBackServer:
             dial(sender, where.host, where.mesh_port, CHAIN_PATH),
             dial(sender, where.host, where.data_port, HEALTH_PATH),
         )
-        closed = (Closed.MESH if mesh else Closed(0)) | (Closed.DATA if data else Closed(0))
+        closed = (InboundBlock.MESH if mesh else InboundBlock(0)) | (InboundBlock.DATA if data else InboundBlock(0))
         name = self._site.identity.claims.name
         problems = [
             f"{name} cannot connect to {where.host} TCP port {port}: {why}"

@@ -5,13 +5,13 @@ from collections.abc import Callable
 from random import SystemRandom
 
 from agent.drivers.mesh.gossip_transport import GossipSocket
-from agent.drivers.mesh.home_relay_connections import HomeConnections
+from agent.drivers.mesh.home_relay_connections import HomeRelayConnections
 from agent.drivers.system.cpu_starvation import cpu_wait_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.ids import SiteId
 from agent.logic.identity.gossip_encryption import COUNTER_START_MAX, Sealer
 from agent.logic.identity.known_identities import KnownIdentities
-from agent.logic.membership.events import Heard, LoopLagged, PortRefused, SendFailed
+from agent.logic.membership.events import GossipReceived, LoopLagged, PortRefused, SendFailed
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import SiteEvent
 
@@ -21,7 +21,7 @@ def gossip_socket(
     keys: SiteKeys,
     identities: KnownIdentities,
     boot_epoch: int,
-    homes: HomeConnections,
+    homes: HomeRelayConnections,
     feed: Callable[[SiteEvent], None],
 ) -> GossipSocket:
     """The socket, not yet open; ``feed`` is not called before it is."""
@@ -46,7 +46,7 @@ def gossip_socket(
     gossip = GossipSocket(
         sealer,
         site.gossip_paths,
-        heard=lambda sender, message, waited_s: feed(Heard(sender, message, waited_s)),
+        heard=lambda sender, message, waited_s: feed(GossipReceived(sender, message, waited_s)),
         send_failed=lambda target: feed_soon(SendFailed(target)),
         port_refused=lambda target: feed_soon(PortRefused(target)),
     )

@@ -1,6 +1,6 @@
 """Whether this site hears and can call the other members, and whether a key is used twice."""
 
-from agent.daemon.core.findings import Check, Finding, Reader, problem_if
+from agent.daemon.core.findings import Audience, Check, Finding, problem_if
 from agent.daemon.core.site_names import NAMED_MAX, name_of
 from agent.foundation.ids import SiteId
 from agent.logic.site.mesh.duplicate_identities import MEND
@@ -27,7 +27,7 @@ def outbound_check(site: Site, found: dict[SiteId, str]) -> Finding:
         return Finding("outbound-calls", "not_measured", "not tested, because no other site is alive")
     evidence = "; ".join(named) or "every living member can be called"
     remedy = "see atoll peers --why here, and atoll doctor there"
-    return Finding("outbound-calls", problem_if(found), evidence, remedy, readers=Reader.DOCTOR)
+    return Finding("outbound-calls", problem_if(found), evidence, remedy, readers=Audience.DOCTOR)
 
 
 def identity_check(site: Site, now: float) -> Finding:

@@ -1,6 +1,6 @@
 """Shows what this site has measured of its links."""
 
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.foundation.link_limits import DISTANT_S
 from agent.logic.membership.swim import Swim
 from agent.wire.answers.status import Link
@@ -25,7 +25,7 @@ def link_checks(swim: Swim, setting: str) -> list[Finding]:
     evidence = f"a round trip to the nearest site takes {1000 * link_s:.1f} ms"
     if setting == "lan" and link_s >= DISTANT_S:
         evidence += ', but link = "lan" keeps the timeouts and the pace of a LAN, which takes gigabytes a month'
-        return [Finding("link", "advice", evidence, "remove link from [membership]", readers=Reader.DOCTOR)]
+        return [Finding("link", "advice", evidence, "remove link from [membership]", readers=Audience.DOCTOR)]
     if distant := _count_distant(swim):
         evidence += f"; sites outside this LAN, which are probed less often: {distant}"
     return [Finding("link", "ok", evidence)]

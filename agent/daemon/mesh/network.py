@@ -15,9 +15,9 @@ from agent.config.settings import SiteSettings
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.dialer import Dialer
-from agent.drivers.mesh.home_relay_connections import HEARTBEAT_S, HOME_PATH, HomeConnections
-from agent.drivers.mesh.legacy_relay import OlderRelay
-from agent.drivers.mesh.relay_server import RelayPlaces, RelayServer
+from agent.drivers.mesh.home_relay_connections import HEARTBEAT_S, HOME_PATH, HomeRelayConnections
+from agent.drivers.mesh.legacy_relay import LegacyRelay
+from agent.drivers.mesh.relay_server import RelayServer, RelaySlots
 from agent.drivers.mesh.server import MemberHandler, MeshServer
 from agent.drivers.network import tls
 from agent.drivers.system.clock import monotonic_s
@@ -25,12 +25,12 @@ from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.ticks import find_next_tick
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
-from agent.logic.membership.home_relay_selection import HomeSelection
+from agent.logic.membership.home_relay_selection import HomeRelaySelection
 from agent.logic.membership.member_addresses import has_older
 from agent.logic.site.mesh.relay_selection import WAITING_RELAYS, relays
 from agent.logic.site.site import Site
-from agent.logic.site.site_events_and_effects import HomesChanged, SiteEvent
-from agent.wire.membership_records import Closed
+from agent.logic.site.site_events_and_effects import HomeRelaysChanged, SiteEvent
+from agent.wire.membership_records import InboundBlock
 
 LOOK_S: Final = 1.0
 """How often to check whether gossip gets through; changes of members and connections are followed at once."""
@@ -55,19 +55,19 @@ class MeshNetwork:
         """Raises ``ConfigError`` if the proxy's password cannot be read."""
         self._site, planner = site, site.planner
         self.proxy = proxy_of(settings.network)
-        self.homes = HomeConnections(site.gossip_paths.links, settings.relay.sites_max)
+        self.homes = HomeRelayConnections(site.gossip_paths.links, settings.relay.sites_max)
         self.dialer = Dialer(keys, verify, planner, self.homes, self.proxy)
         self.client = MeshClient(keys, verify, self.dialer)
         self.gateway = GatewayConnections(planner, self.dialer)
         open_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        self.places = RelayPlaces(planner, min(RELAYED_MAX, open_files // 4))
+        self.places = RelaySlots(planner, min(RELAYED_MAX, open_files // 4))
         self._relay = RelayServer(planner, self.dialer, self.homes, self.places, self.gateway.copy)
-        self._older = OlderRelay(planner, self.dialer, self.places, self._open_socket)
+        self._older = LegacyRelay(planner, self.dialer, self.places, self._open_socket)
         self._older.adopt_data = self._adopt_data
         self.dialer.through_older = self._older.connect
         self.dialer.on_direct = site.gossip_paths.connected
         planner.waits_here = self._older.is_waiting
-        self._selection = HomeSelection(SystemRandom(), is_metered=site.swim.is_metered)
+        self._selection = HomeRelaySelection(SystemRandom(), is_metered=site.swim.is_metered)
         self._stays: dict[SiteId, asyncio.Task[None]] = {}
         self._older_stays: dict[SiteId, asyncio.Task[None]] = {}
         self._older_relays: tuple[SiteId, ...] = ()
@@ -144,8 +144,8 @@ class MeshNetwork:
         )
         _keep_running(self._stays, chosen, self._stay_at)
         if homes != record.homes:
-            feed(HomesChanged(homes))
-        is_closed = is_in_mesh and record.closed & (Closed.MESH | Closed.DATA)
+            feed(HomeRelaysChanged(homes))
+        is_closed = is_in_mesh and record.closed & (InboundBlock.MESH | InboundBlock.DATA)
         older = self._relays_for_older(now) if is_closed else ()
         _keep_running(self._older_stays, older, self._wait_for_older)
         self.client.close_relayed(site.planner.has_relay_failed)

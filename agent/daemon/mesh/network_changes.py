@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
-from agent.config.address_detection import LOOPBACK, Announced, announced_host, usable_addresses
+from agent.config.address_detection import LOOPBACK, AnnouncedAddress, announced_host, usable_addresses
 from agent.config.announced_addresses import AddressPlan, Location, look_up
 from agent.drivers.network.interfaces import Choice, Interface, InterfaceWatcher, choose_interfaces, read_interfaces
 from agent.logic.site.site import Site
@@ -46,7 +46,7 @@ class NetworkChanges:
         self._feed, self._moved, self._spawn = feed, moved, spawn
         self._watch = InterfaceWatcher(self.check)
         self._found: tuple[Interface, ...] = ()
-        self._own: Announced | None = None
+        self._own: AnnouncedAddress | None = None
         """The last addresses that this machine had."""
         record = site.swim.record
         self._location = Location(record.endpoint, record.addresses, plan.settings.network.inbound)

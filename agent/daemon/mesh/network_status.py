@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from itertools import combinations
 
-from agent.daemon.core.findings import Finding, Reader, problem_if
+from agent.daemon.core.findings import Audience, Finding, problem_if
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.core.reachability import inbound_reasons
 from agent.daemon.mesh.network import MeshNetwork
@@ -11,14 +11,14 @@ from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.ids import SiteId
 from agent.logic.membership.member import REACHABLE
 from agent.logic.membership.member_addresses import addresses_of, can_relay, has_older, is_hidden, is_reachable
-from agent.logic.site.mesh.connection_planning import DIRECT, Way
+from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPath
 from agent.logic.site.mesh.inbound_reachability import unreachable_reason
 from agent.logic.site.site import Site
 from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.answers.members import Connection
 from agent.wire.answers.status import Network
 from agent.wire.limits import HOMES_MAX
-from agent.wire.membership_records import Address, Closed, SiteRecord
+from agent.wire.membership_records import Address, InboundBlock, SiteRecord
 
 NAMED_MAX = 5
 COMPARED_MAX = 50
@@ -57,7 +57,7 @@ class AdminNetwork:
         record = self._site.swim.record
         return record.endpoint.host if is_hidden(record) else _first(addresses_of(record), record)
 
-    def _way(self, site: SiteId, now: float) -> Way | None:
+    def _way(self, site: SiteId, now: float) -> ConnectionPath | None:
         planner, me = self._site.planner, self._site.me
         member, way = planner.members[site], planner.way_in_use(site)
         if member.state not in REACHABLE:
@@ -68,7 +68,7 @@ class AdminNetwork:
         homes, is_guest = member.record.homes, site in self._network.homes.guests
         ways = planner.ways(site, now, is_guest=is_guest, may_detour=False, may_relay=not homes)
         ways += [
-            Way("relayed", home)
+            ConnectionPath("relayed", home)
             for home in (*homes, *planner.own().homes)
             if homes and not (planner.has_relay_failed(home) or planner.refusal(home, me, site))
         ]
@@ -95,7 +95,7 @@ class AdminNetwork:
         """Whether other sites can call this one."""
         code, site, record = "inbound-calls", self._site, self._site.swim.record
         port, evidence = record.endpoint.mesh_port, site.inbound.evidence
-        is_by_choice = bool(record.closed & Closed.BY_CHOICE)
+        is_by_choice = bool(record.closed & InboundBlock.BY_CHOICE)
         opening = (
             f"let TCP and UDP port {port} in, or forward them to this machine, and name the"
             " outer address in [listen] announce"
@@ -104,7 +104,7 @@ class AdminNetwork:
             opening = "remove [network] inbound = false from the settings"
         if reason := unreachable_reason(record):
             mend = f"{ADD_A_HUB}; or {opening}"
-            if record.closed & Closed.CLOCK:
+            if record.closed & InboundBlock.CLOCK:
                 mend = "set the clock (timedatectl status)"
             elif any(can_relay(member.record) for member in site.swim.members().values()):
                 mend = f"see homes below; or {opening}"
@@ -120,7 +120,7 @@ class AdminNetwork:
             return Finding(code, "ok", f"this site accepts none ([network] inbound = false); {detour}")
         reason = f"none arrives at TCP port {port} of this site, as is usual behind a router; {detour}"
         advice = f"nothing needs to change; to be called directly, {opening}"
-        return Finding(code, "advice", "; ".join([reason, *evidence[:1]]), advice, readers=Reader.DOCTOR)
+        return Finding(code, "advice", "; ".join([reason, *evidence[:1]]), advice, readers=Audience.DOCTOR)
 
     def _gossip(self, now: float) -> Finding:
         site, paths = self._site, self._site.gossip_paths
@@ -132,7 +132,7 @@ class AdminNetwork:
         if paths.links and paths.is_udp_blocked(now):
             evidence = "no UDP packet comes back, so gossip uses the connections between sites and their home relays"
             advice = f"nothing needs to change; to take that work from the home relays, {mend}"
-            return Finding("gossip", "advice", evidence, advice, readers=Reader.DOCTOR)
+            return Finding("gossip", "advice", evidence, advice, readers=Audience.DOCTOR)
         living = [member for member in site.swim.members().values() if member.state in REACHABLE]
         if not living:
             return Finding("gossip", "not_measured", "not tested, because no other site is alive")
@@ -169,7 +169,7 @@ class AdminNetwork:
         if homes:
             mend = f"this site is cut off whenever {homes[0]} is down: "
             mend += repair if failures else "add a second site that others can call"
-            return Finding("homes", "advice", "; ".join([f"only {homes[0]}", *failures]), mend, readers=Reader.DOCTOR)
+            return Finding("homes", "advice", "; ".join([f"only {homes[0]}", *failures]), mend, readers=Audience.DOCTOR)
         if not others:
             mend = f"{ADD_A_HUB}; it needs [relay] enabled (the default) and a link that is not metered"
             return Finding("homes", "problem", "none, because no member both accepts calls and relays", mend)
@@ -223,7 +223,7 @@ class AdminNetwork:
         if is_hidden(record):
             evidence += "; they may also suspect it"
         return Finding(
-            "older-sites", "advice", evidence, "upgrade them, first those that others can call", readers=Reader.DOCTOR
+            "older-sites", "advice", evidence, "upgrade them, first those that others can call", readers=Audience.DOCTOR
         )
 
     def metrics(self) -> str:

@@ -15,7 +15,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from agent.daemon.models.model_files import closed_afterwards
-from agent.daemon.models.model_test_load import ModelTrial
+from agent.daemon.models.model_test_load import ModelTestLoad
 from agent.daemon.models.worker_gateway_links import DEDICATED_SLOTS, GatewayLinks, ToGateway
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Supervision
@@ -28,7 +28,13 @@ from agent.drivers.system.short_process import run_process_async
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import AtollError, Busy, Corruption, NotFound, UsageError
 from agent.logic.serving.named.model_names import needs_code
-from agent.logic.site.site_events_and_effects import AccuracyChecked, BlobDamaged, Judged, LoadModel, ModelFailed
+from agent.logic.site.site_events_and_effects import (
+    AccuracyChecked,
+    AccuracyRequirement,
+    BlobDamaged,
+    LoadModel,
+    ModelFailed,
+)
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.accuracy_messages import AccuracyReply, AccuracyRequest, AskedWorker
 from agent.wire.catalog_documents import ModelVersion, Rollout
@@ -53,7 +59,7 @@ class _CodeAwaited(Busy):
     """The code that prepares the version's input is not here yet."""
 
 
-class AccuracyGate:
+class AccuracyCheck:
     """The measurements of one site, one at a time."""
 
     def __init__(
@@ -131,7 +137,7 @@ class AccuracyGate:
         """Not at once, because the site may still be carrying out the effects that came with ``wanted``."""
         asyncio.get_running_loop().call_soon(self._site.feed, AccuracyChecked(wanted.key, why_skipped))
 
-    async def _judge(self, wanted: LoadModel, judged: Judged, load: Callable[[LoadModel], None]) -> None:
+    async def _judge(self, wanted: LoadModel, judged: AccuracyRequirement, load: Callable[[LoadModel], None]) -> None:
         version, key = wanted.version, wanted.key
         self._site.feed(ModelFailed(key, MEASURING, is_temporary=True))
         try:
@@ -164,7 +170,7 @@ class AccuracyGate:
             _log.info("model %s: its accuracy on %s is %s", _label(version), of_rows, told)
             self._pass(wanted, load)
 
-    async def _measure_patiently(self, wanted: LoadModel, judged: Judged) -> AccuracyReply:
+    async def _measure_patiently(self, wanted: LoadModel, judged: AccuracyRequirement) -> AccuracyReply:
         tries = 0
         while True:
             try:
@@ -177,7 +183,7 @@ class AccuracyGate:
                 self._site.feed(ModelFailed(wanted.key, error.why or error.what, is_temporary=True))
             await asyncio.sleep(RETRY_S)
 
-    async def _measure(self, wanted: LoadModel, judged: Judged) -> AccuracyReply:
+    async def _measure(self, wanted: LoadModel, judged: AccuracyRequirement) -> AccuracyReply:
         version = wanted.version
         bound = self._plan.holdouts[judged.holdout]
         if not bound.has_floor and is_outdated(bound.folder, ()):  # every member could read the accuracy
@@ -193,7 +199,7 @@ class AccuracyGate:
             request = _request(self._plan.holdouts[judged.holdout], judged, tuple(workers))
             return await _run(request, self._log_of(version))
 
-    async def _start_code(self, judged: Judged, stack: AsyncExitStack) -> AskedWorker:
+    async def _start_code(self, judged: AccuracyRequirement, stack: AsyncExitStack) -> AskedWorker:
         """As ``_start``, for the job's code that prepares a trained model's input."""
         if judged.load is None:
             raise UsageError(
@@ -220,7 +226,7 @@ class AccuracyGate:
 
         links = GatewayLinks(connect, DEDICATED_SLOTS, plan.slot_bytes, self._numbers)
         stack.callback(links.end)
-        trial = ModelTrial(
+        trial = ModelTestLoad(
             plan.trial(version), log=self._log_of(version), connect=links.renew, needs_sandbox=kind.needs_sandbox
         )
         providers = plan.providers if kind.is_shared or (kind.tries_gpu and plan.gpus) else ()
@@ -240,7 +246,7 @@ class AccuracyGate:
             memory.close()
 
 
-def find_obstacle(plan: WorkerPlan, version: ModelVersion, judged: Judged) -> str:
+def find_obstacle(plan: WorkerPlan, version: ModelVersion, judged: AccuracyRequirement) -> str:
     """Why the settings do not let the rows go to this version; empty if they do."""
     if not (judged.target or version.kind.is_shared):
         return "its rollout names no target"
@@ -252,7 +258,7 @@ def find_obstacle(plan: WorkerPlan, version: ModelVersion, judged: Judged) -> st
     return _why_rows_may_not_go(plan, bound, version, judged) if judged.target else ""
 
 
-def _why_rows_may_not_go(plan: WorkerPlan, bound: Holdout, version: ModelVersion, judged: Judged) -> str:
+def _why_rows_may_not_go(plan: WorkerPlan, bound: Holdout, version: ModelVersion, judged: AccuracyRequirement) -> str:
     if version.kind.needs_approval and not bound.may_run(is_approved=judged.is_approved):
         return f"the setting code of dataset {judged.holdout!r} does not allow its code"
     if not bound.may_ask(version.name, is_approved=judged.is_approved):
@@ -263,7 +269,7 @@ def _why_rows_may_not_go(plan: WorkerPlan, bound: Holdout, version: ModelVersion
     return ""
 
 
-def probe_obstacle(plan: WorkerPlan, version: ModelVersion, judged: Judged) -> str:
+def probe_obstacle(plan: WorkerPlan, version: ModelVersion, judged: AccuracyRequirement) -> str:
     """As ``find_obstacle``, but it also tries to open the IDX files of a test without a target."""
     why = find_obstacle(plan, version, judged)
     if why or judged.target:
@@ -286,7 +292,7 @@ def _label(version: ModelVersion) -> str:
     return f"{version.name}:{version.version}"
 
 
-def _request(bound: Holdout, judged: Judged, workers: tuple[AskedWorker, ...]) -> AccuracyRequest:
+def _request(bound: Holdout, judged: AccuracyRequirement, workers: tuple[AskedWorker, ...]) -> AccuracyRequest:
     terms = Rollout(
         target=judged.target, inputs=judged.inputs, classes=judged.classes, answer_field=judged.answer_field
     )

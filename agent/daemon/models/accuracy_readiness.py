@@ -10,7 +10,7 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.roles import LoginRoute
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.models.accuracy_check import find_obstacle, probe_obstacle
 from agent.daemon.models.worker_plan import WorkerPlan
@@ -18,7 +18,7 @@ from agent.foundation.errors import Malformed
 from agent.logic.catalog.deployment_site_matching import place_of, selects
 from agent.logic.catalog.rollout import is_rollout
 from agent.logic.site.site import Site
-from agent.logic.site.site_events_and_effects import Judged
+from agent.logic.site.site_events_and_effects import AccuracyRequirement
 from agent.wire.answers.rollouts import AccuracyReadiness, AccuracySurveys, Baseline, SurveyedVersion
 from agent.wire.catalog_documents import Deployment, ModelVersion, Rollout
 from agent.wire.gateway_control_messages import model_key
@@ -39,7 +39,7 @@ class AccuracySurvey:
         self.plan = plan
         """That of the present settings."""
 
-    def find_obstacle(self, version: ModelVersion, judged: Judged) -> str:
+    def find_obstacle(self, version: ModelVersion, judged: AccuracyRequirement) -> str:
         """Why this site's present settings do not let it measure a version; empty if they do."""
         return find_obstacle(self.plan, version, judged)
 
@@ -120,7 +120,7 @@ class AccuracySurvey:
             if item and item.stage == "ready" and not item.is_measured and not is_rollout(deployment):
                 why = item.why_skipped or "it was loaded before accuracy_min was set"
                 evidence = f"{version.name}:{version.version} is served here without that test: {why}"
-                yield Finding("accuracy", "not_measured", evidence, readers=Reader.DOCTOR)
+                yield Finding("accuracy", "not_measured", evidence, readers=Audience.DOCTOR)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API. ``model``: only this one. ``without_waves``: only versions that had no rollout."""

@@ -11,13 +11,13 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.config.sections.network import ListenPart
+from agent.config.sections.network import ListenSection
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.findings import Finding, problem_if
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.core.store_queries import read_meta
-from agent.daemon.core.witness_records import NotePart, SealedNotes
+from agent.daemon.core.witness_records import RecordContributor, WitnessRecords
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
@@ -32,7 +32,7 @@ from agent.logic.serving.cluster_wide_application_tokens import (
 )
 from agent.logic.serving.revoked_tokens import REVOKED_KEY, RevokedTokens
 from agent.logic.serving.token_authentication import EVERY_MODEL, MAKE_ONE, PAGE, SECRET_BYTES, check_scopes, mint
-from agent.logic.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
+from agent.logic.serving.token_store import TABLE, StoredToken, TokenChange, TokenStore
 from agent.logic.site.entries_in_force import list_all_entries, list_entries
 from agent.logic.site.site import Site
 from agent.wire.answers.application_tokens import ChangedToken, NewToken, TokenList, TokenRow
@@ -59,7 +59,7 @@ class AdminApplications:
     site), is_fleet (a document of the catalog says so).
     """
 
-    def __init__(self, store: Store, book: TokenStore, listen: ListenPart, site: Site | None) -> None:
+    def __init__(self, store: Store, book: TokenStore, listen: ListenSection, site: Site | None) -> None:
         """Not for callers: use ``open``."""
         self._store, self._book, self.listen, self._site = store, book, listen, site
         self._changing = asyncio.Lock()
@@ -69,7 +69,7 @@ class AdminApplications:
         self._tokens_elsewhere: tuple[ApplicationToken, ...] = ()
         self._fleet_sources: object = None
         """What those were derived from; the gateway's tokens are compared every second."""
-        self._notes: SealedNotes | None = None
+        self._notes: WitnessRecords | None = None
         self._awaits_witnesses = False
         self._created_anew: set[bytes] = set()
         """The hashes of the tokens that were made during that wait, which no witness can know as revoked."""
@@ -77,7 +77,7 @@ class AdminApplications:
         """Sends the valid tokens to the gateway; returns whether it has confirmed them."""
 
     @classmethod
-    async def open(cls, store: Store, listen: ListenPart, site: Site | None = None) -> "AdminApplications":
+    async def open(cls, store: Store, listen: ListenSection, site: Site | None = None) -> "AdminApplications":
         """Load the tokens from the database.
 
         Args:
@@ -86,9 +86,9 @@ class AdminApplications:
             site: has the catalog with tokens that are valid at every site.
         """
 
-        def read(database: Database) -> list[KeptToken]:
+        def read(database: Database) -> list[StoredToken]:
             return [
-                KeptToken(
+                StoredToken(
                     row["name"],
                     row["hash"],
                     tuple(row["scopes"].split()),
@@ -159,11 +159,11 @@ class AdminApplications:
             return self._page_tokens[models][0]
 
     # --- witnesses ---------------------------------------------------------------------------------
-    def keep_revocations_in(self, notes: SealedNotes) -> None:
+    def keep_revocations_in(self, notes: WitnessRecords) -> None:
         """Have revocations outlive this machine, and hold back the tokens while some may be missing."""
         self._notes = notes
         self._awaits_witnesses = notes.is_waiting
-        notes.add(NotePart("tokens", self._read_part, self._merge_part, self._end_wait))
+        notes.add(RecordContributor("tokens", self._read_part, self._merge_part, self._end_wait))
 
     async def _read_revoked(self) -> RevokedTokens:
         """Earlier releases have marked a revocation only in the token's row."""
@@ -183,7 +183,7 @@ class AdminApplications:
             if revoked != known:
                 await self._store.commit([revoked.put()])
 
-    async def _end_wait(self, _: bool) -> None:  # noqa: FBT001 - the signature of ``NotePart.conclude``
+    async def _end_wait(self, _: bool) -> None:  # noqa: FBT001 - the signature of ``RecordContributor.conclude``
         self._awaits_witnesses = False
         assert self.tell is not None, "set before the tasks start"
         await self.tell()
@@ -216,7 +216,7 @@ class AdminApplications:
         async with self._changing:
             now = wall_s()
             expires_at = now + life_s if life_s else None
-            kept = KeptToken(name, digest, scopes, now, expires_at)
+            kept = StoredToken(name, digest, scopes, now, expires_at)
             if self._awaits_witnesses:
                 self._created_anew.add(digest)
             return NewToken.read({"token": token} | await self._change(self._book.create(kept, now)))
@@ -284,7 +284,7 @@ class AdminApplications:
         ]
 
 
-def _row(token: KeptToken) -> TokenRow:
+def _row(token: StoredToken) -> TokenRow:
     return TokenRow(
         name=token.name,
         id=token_id(token.hash),

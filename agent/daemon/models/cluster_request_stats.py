@@ -17,9 +17,9 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.site.site import Site
-from agent.wire.answers.models import ModelRequests, RequestFigures
+from agent.wire.answers.models import ModelRequests, RequestMetrics
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.question_types import ModelWanted
+from agent.wire.question_types import ModelQuery
 from agent.wire.questions import MODEL_REQUESTS
 
 MODELS_TOLD_MAX = 200
@@ -38,7 +38,7 @@ class ClusterModelRequests:
     def __init__(self, site: Site, questions: SiteQuestions, recent: RecentModelRequests) -> None:
         """``recent``: this site's own."""
         self._site, self._questions, self._recent = site, questions, recent
-        self._kept: dict[str, tuple[float, asyncio.Task[FleetAnswers[dict[str, RequestFigures]]]]] = {}
+        self._kept: dict[str, tuple[float, asyncio.Task[FleetAnswers[dict[str, RequestMetrics]]]]] = {}
 
     async def answer(self, arguments: Mapping[str, Any], by: str) -> ModelRequests:  # noqa: ARG002 - all may know
         """This site's figures of the versions of one ``model``, with each sample, or else the sums of all."""
@@ -63,7 +63,7 @@ class ClusterModelRequests:
 
     async def by_site(
         self, model: str = "", sites: Collection[str] | None = None
-    ) -> FleetAnswers[dict[str, RequestFigures]]:
+    ) -> FleetAnswers[dict[str, RequestMetrics]]:
         """The answers of ``sites``, or else of this one and those of ``asked``."""
         now = monotonic_s()
         for known, (asked_at, _) in tuple(self._kept.items()):
@@ -75,24 +75,24 @@ class ClusterModelRequests:
             self._kept[key] = now, asking
         return await asyncio.shield(self._kept[key][1])
 
-    async def _ask_all(self, model: str, sites: Collection[str] | None) -> FleetAnswers[dict[str, RequestFigures]]:
+    async def _ask_all(self, model: str, sites: Collection[str] | None) -> FleetAnswers[dict[str, RequestMetrics]]:
         names = [self._site.identity.claims.name, *sort_for_sample(living_names(self._site))]
         offline = self._questions.list_offline()  # a stopped site no longer says what it serves
         if sites is not None:
             names = [name for name in names if name in sites]
             offline = offline + [name for name in sites if name not in names]
-        arguments: ModelWanted = {"model": model} if model else {}
+        arguments: ModelQuery = {"model": model} if model else {}
 
-        async def ask(name: str) -> dict[str, RequestFigures]:
+        async def ask(name: str) -> dict[str, RequestMetrics]:
             reply = await self._questions.ask(name, MODEL_REQUESTS, arguments)
             return checked(reply.models)
 
         return await ask_fleet(names, ask, offline=offline, wait_s=WAIT_S, sites_max=1 + LISTED_MAX)
 
 
-def checked(reply: object) -> dict[str, RequestFigures]:
+def checked(reply: object) -> dict[str, RequestMetrics]:
     """Validate another site's answer: keep only known keys with numbers, of a limited number of models."""
-    found: dict[str, RequestFigures] = {}
+    found: dict[str, RequestMetrics] = {}
     if not isinstance(reply, dict):
         return found
     for model, given in list(reply.items())[:MODELS_TOLD_MAX]:
@@ -100,7 +100,7 @@ def checked(reply: object) -> dict[str, RequestFigures]:
         sums = {key: figures.get(key) for key in _SUMS}
         series = {key: figures[key] for key in _SERIES if key in figures}
         if all(map(_is_number, sums.values())) and all(map(_is_series, series.values())):
-            found[model] = RequestFigures.read(sums | series)
+            found[model] = RequestMetrics.read(sums | series)
     return found
 
 
@@ -116,11 +116,11 @@ def _is_series(values: object) -> bool:
     )
 
 
-def _figures(counts: RequestCounts) -> RequestFigures:
-    return RequestFigures(requests=counts.requests, errors=counts.errors, p99_ms=round(counts.percentile_ms(99), 3))
+def _figures(counts: RequestCounts) -> RequestMetrics:
+    return RequestMetrics(requests=counts.requests, errors=counts.errors, p99_ms=round(counts.percentile_ms(99), 3))
 
 
-def _add_series(figures: RequestFigures, samples: list[RequestCounts]) -> None:
+def _add_series(figures: RequestMetrics, samples: list[RequestCounts]) -> None:
     assert len(samples) == SAMPLES
     figures.requests_by_sample = [counts.requests for counts in samples]
     figures.p99_ms_by_sample = [round(counts.percentile_ms(99), 3) or None for counts in samples]

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import replace
 
-from agent.daemon.core.findings import Finding, Reader, Severity
+from agent.daemon.core.findings import Audience, Finding, Severity
 from agent.foundation.ids import SiteId
 from agent.logic.site.site import Site
 from agent.wire.gateway_control_messages import FailingModel, Traffic, model_key
@@ -36,22 +36,22 @@ def failing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
         elif failing.site == site.me:
             what = f"the model {name} is failing here"
             if failing.is_outdated:  # its alert stays open, since nothing has shown that it is over
-                yield _finding("not_measured", what, failing, REMEDY, Reader.DOCTOR)
-                yield _finding("advice", what, failing, REMEDY, ~Reader.DOCTOR)
+                yield _finding("not_measured", what, failing, REMEDY, Audience.DOCTOR)
+                yield _finding("advice", what, failing, REMEDY, ~Audience.DOCTOR)
             else:
                 yield _finding("problem", what, failing, REMEDY)
         elif (identity := site.identities.get(failing.site)) is not None:
             other = identity.claims.name
             member = site.swim.members().get(failing.site)
             is_known_there = member is not None and failing.key in member.failing  # then that site sends the alert
-            readers = ~Reader.ALERTS if is_known_there else Reader.ALL
+            readers = ~Audience.ALERTS if is_known_there else Audience.ALL
             what = f"the model {name} is failing at {other}, which is ejected while another site can serve it"
             key = f"the model {name} is failing at {other}, which is set aside while another site can answer"
             yield replace(_finding("advice", what, failing, f"atoll doctor --site {other}", readers), alert_key=key)
 
 
 def _finding(
-    severity: Severity, what: str, failing: FailingModel, remedy: str, readers: Reader = Reader.ALL
+    severity: Severity, what: str, failing: FailingModel, remedy: str, readers: Audience = Audience.ALL
 ) -> Finding:
     return Finding("failing-models", severity, f"{what}: {_reason(failing)}", remedy, readers=readers, alert_key=what)
 

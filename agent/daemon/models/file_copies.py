@@ -8,7 +8,7 @@ from typing import Final
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.site_names import NAMED_MAX, name_of
 from agent.daemon.models.holdings import ASKED_MAX, ask_which_held
 from agent.drivers.mesh.client import MeshClient
@@ -42,7 +42,7 @@ def check_copies(site: Site, now: float) -> Iterator[Finding]:
     sentences = [_describe(site, key, shortage) for key, shortage in islice(known.items(), NAMED_MAX)]
     if len(known) > NAMED_MAX:
         sentences.append(f"atoll model status names {len(known) - NAMED_MAX} more")
-    readers = ~Reader.STATUS if lasting else Reader.DOCTOR
+    readers = ~Audience.STATUS if lasting else Audience.DOCTOR
     yield Finding("model-copies", "advice", "; ".join(sentences), REMEDY if lasting else "", readers=readers)
 
 

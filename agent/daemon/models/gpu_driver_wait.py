@@ -44,7 +44,7 @@ async def try_driver(probe: Probe) -> bool:
     return not outcome.failure
 
 
-class LateDriver:
+class GpuDriverWait:
     """Runs one task for each ``Probe`` that workers wait for."""
 
     def __init__(

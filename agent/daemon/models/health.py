@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
+from agent.daemon.core.findings import Audience, Finding, for_each, problem_if
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.workers import Workers
 from agent.drivers.processes.child_process import ChildProcess
@@ -21,7 +21,7 @@ def process_check(code: str, child: ChildProcess, now: float) -> Finding:
     """Whether the gateway or a model worker runs steadily."""
     unsteady, name = child.unsteady(now), child.name.replace("-", " ")
     severity = problem_if(unsteady or child.state != "running")
-    return Finding(code, severity, unsteady or child.state, "see the journal", readers=~Reader.STATUS, title=name)
+    return Finding(code, severity, unsteady or child.state, "see the journal", readers=~Audience.STATUS, title=name)
 
 
 def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
@@ -30,7 +30,7 @@ def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
         found = process_check("model-worker", worker.child, now)
         if worker.child.state != "running":
             found = replace(
-                found, readers=Reader.ALL, reasons=[f"{found.name}: {worker.child.state}"], needs_ready=True
+                found, readers=Audience.ALL, reasons=[f"{found.name}: {worker.child.state}"], needs_ready=True
             )
         yield found
     sandbox, remedy = workers.shared.sandbox, "use a kernel with Landlock (5.13 or later) and seccomp"
@@ -42,7 +42,7 @@ def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
     if "mount namespace:" in sandbox:  # the doctor's own trial runs outside the service, where it may succeed
         remedy = "allow the service user namespaces; under systemd, with the drop-in without-landlock.conf"
         evidence = "the workers are not confined to files, so Python models and jobs with their own code are refused"
-        yield Finding("sandbox-files", "advice", evidence, remedy, readers=Reader.DOCTOR)
+        yield Finding("sandbox-files", "advice", evidence, remedy, readers=Audience.DOCTOR)
     remedy = "its log says why: atoll model logs"
     yield from for_each("code-of-models", "problem", workers.crash_loops(now), remedy, needs_ready=True)
     remedy = "atoll doctor --gpu at this site tests its GPU; docs/operate/gpus.md explains the causes"
@@ -63,7 +63,7 @@ def unknown_model_checks(plan: WorkerPlan, catalog: Catalog) -> list[Finding]:
     known = {version.name for version in catalog.of_kind(ModelVersion)} if named else set()
     unknown = [f"{setting} names the unknown model {name}" for setting, name in named if name not in known]
     remedy = "publish the model, or correct its name and restart the agent"
-    return for_each("gpu-settings", "advice", unknown, remedy, readers=~Reader.ALERTS)
+    return for_each("gpu-settings", "advice", unknown, remedy, readers=~Audience.ALERTS)
 
 
 def rollout_checks(site: Site) -> Iterator[Finding]:
@@ -71,14 +71,14 @@ def rollout_checks(site: Site) -> Iterator[Finding]:
     reasons = site.site_blobs.rollouts.rollback_reasons
     remedy = "publish a better version, or try again: atoll rollout resume MODEL --again"
     alone = reasons((Stage.ALONE,))
-    for finding in for_each("rollout", "advice", reasons(), remedy, readers=~Reader.ALERTS):
+    for finding in for_each("rollout", "advice", reasons(), remedy, readers=~Audience.ALERTS):
         yield (
             finding
             if finding.evidence in alone
             else replace(finding, fleet_problem=finding.evidence.partition(": ")[0])
         )
     remedy = "atoll rollout status says more; publish a better version"
-    yield from for_each("rollout", "problem", reasons(FAILED_HERE), remedy, readers=Reader.ALERTS)
+    yield from for_each("rollout", "problem", reasons(FAILED_HERE), remedy, readers=Audience.ALERTS)
 
 
 def refused_models(site: Site, troubles: Mapping[str, str]) -> list[Finding]:
@@ -100,7 +100,7 @@ def refused_models(site: Site, troubles: Mapping[str, str]) -> list[Finding]:
             f"the model {name} is not served here: {why}",
             "atoll model list",
             "elsewhere" if before and model_key(*name.split(":", 1)) in before else "models",
-            Reader.ALERTS,
+            Audience.ALERTS,
             alert_key=f"model {name}",
         )
         for name, why in troubles.items()

@@ -10,7 +10,7 @@ from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
-from agent.daemon.core.findings import Finding, Reader, problem_if
+from agent.daemon.core.findings import Audience, Finding, problem_if
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.models.failing_models import why_failing
@@ -236,7 +236,7 @@ class AdminModels:
         waiting = [f"; {_named(item)} is not: {self._reason(item)}" for item in items if item.stage == "refused"]
         evidence = "; ".join(troubles) or "".join([f"{len(items)} are to be served here", *waiting])
         remedy = "each reason says what helps; atoll model list"
-        return Finding("models", problem_if(troubles), evidence, remedy, readers=Reader.DOCTOR)
+        return Finding("models", problem_if(troubles), evidence, remedy, readers=Audience.DOCTOR)
 
     def _decided(self, version: ModelVersion) -> str:
         decided = self._driver.site.site_blobs.overrides.get(version.name, version.version)

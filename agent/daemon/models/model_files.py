@@ -12,7 +12,7 @@ from agent.drivers.processes.unpacked_wheels import UnpackedWheels
 from agent.foundation.errors import AtollError, Corruption, NotFound
 from agent.foundation.ids import Digest
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
-from agent.logic.site.site_events_and_effects import Judged
+from agent.logic.site.site_events_and_effects import AccuracyRequirement
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.worker_messages import LoadModel
@@ -28,7 +28,11 @@ class ModelFiles:
         self._packages = UnpackedWheels(Path(plan.code.packages))
 
     async def open(
-        self, version: ModelVersion, providers: tuple[str, ...], descriptors: list[int], judged: Judged | None = None
+        self,
+        version: ModelVersion,
+        providers: tuple[str, ...],
+        descriptors: list[int],
+        judged: AccuracyRequirement | None = None,
     ) -> LoadModel:
         """Append the open files to ``descriptors``, and return the message that makes a worker load them.
 

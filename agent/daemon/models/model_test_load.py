@@ -29,7 +29,7 @@ UNCHECKED = "to publish it without this check, add --no-check"
 TrialResult = worker_messages.ModelLoaded | worker_messages.ModelRefused
 
 
-class ModelTrial:
+class ModelTestLoad:
     """A worker process that tries one model."""
 
     def __init__(

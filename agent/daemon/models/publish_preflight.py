@@ -28,15 +28,15 @@ from agent.wire.answers.publishing import (
     AffectedHolding,
     ChangePlans,
     DeploymentPlan,
+    ModelTestLoadResult,
     PresentDeployment,
     RefusalReason,
-    TrialResult,
 )
 from agent.wire.catalog_documents import Body, Deployment, Key, ModelVersion
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import GOLDEN_CHARS_MAX, MODEL_FILES_MAX, UPSTREAM_CHARS_MAX
-from agent.wire.mesh_calls import Declined, ModelReasonWanted
+from agent.wire.mesh_calls import Declined, ModelReasonRequest
 
 BODIES_MAX = 64
 """Most documents in one change of the catalog."""
@@ -183,7 +183,7 @@ class AdminPublishing:
             identity = self._site.identities.get(member.site)
             if identity is not None and identity.claims.name == site:
                 _, reply = await self._mesh.call(
-                    member.site, member.record.endpoint, ModelReasonWanted(model_key(name, version)), REASON_TIMEOUT_S
+                    member.site, member.record.endpoint, ModelReasonRequest(model_key(name, version)), REASON_TIMEOUT_S
                 )
                 if isinstance(reply, Declined):
                     return reply.reason
@@ -191,7 +191,7 @@ class AdminPublishing:
         raise NotFound(f"no site {site!r} is known")
 
     # --- whether it can be served ----------------------------------------------------------------
-    async def check(self, version: ModelVersion) -> TrialResult:
+    async def check(self, version: ModelVersion) -> ModelTestLoadResult:
         """Load a model whose files are here and try it, beside what is served.
 
         Raises:
@@ -212,7 +212,7 @@ class AdminPublishing:
                 loaded = await self._workers.try_model(version)
         finally:
             self._waiting -= 1
-        return TrialResult(
+        return ModelTestLoadResult(
             providers=list(loaded.providers),
             service_us=loaded.service_us,
             may_fuse=loaded.may_fuse,
@@ -273,7 +273,7 @@ class AdminPublishing:
         async def check(request: web.Request) -> web.Response:
             version = _read_version(await read_object(request))
             if (login := LOGIN.get()) and (reason := await self._why_not_tried_for(login, version)):
-                return answer(TrialResult(not_tried=reason))
+                return answer(ModelTestLoadResult(not_tried=reason))
             return answer(await self.check(version))
 
         return [

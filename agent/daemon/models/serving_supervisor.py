@@ -22,7 +22,7 @@ from agent.logic.audit.refusals import RefusedRequests, decision_about
 from agent.logic.audit.write_ahead_journal_format import JournalEntry, decision_of, decode_all
 from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.federation.state.events import Label
-from agent.logic.membership.events import Doubted
+from agent.logic.membership.events import ProbeRequested
 from agent.logic.serving.error_responses import status_of
 from agent.logic.serving.token_authentication import PAGE
 from agent.logic.site.gateway_view_changes import ViewChanges
@@ -188,11 +188,11 @@ class GatewayProcess:
                 self._spawn(self._dial(message))
             case gateway_control_messages.RelayEnded():
                 self._connections.relay_ended(message)
-            case gateway_control_messages.RelayDoubted():
-                self._feed(Doubted(message.site))
+            case gateway_control_messages.RelayProbeRequest():
+                self._feed(ProbeRequested(message.site))
             case gateway_control_messages.WorkerStuck():
                 self.workers.stuck(message.index)
-            case gateway_control_messages.ApplicationsTaken() | gateway_control_messages.AuditRecordsWanted():
+            case gateway_control_messages.ApplicationsTaken() | gateway_control_messages.AuditRecordsRequest():
                 self._confirm(message.call)
             case worker_messages.Pong():
                 pass  # ``ChildProcess`` has noted it
@@ -323,7 +323,7 @@ class GatewayProcess:
     async def collect_audit_records(self) -> None:
         """Return when the audit log has the entries that the gateway was keeping back to send them together."""
         self._last_call += 1
-        if self._post(gateway_control_messages.AuditRecordsWanted(self._last_call)):
+        if self._post(gateway_control_messages.AuditRecordsRequest(self._last_call)):
             await self._await_confirmation(self._last_call)
 
     async def _await_confirmation(self, call: int) -> bool:

@@ -6,7 +6,7 @@ from dataclasses import field, replace
 from pathlib import Path
 
 from agent.config.data_origins import dataset_origin
-from agent.config.sections.serving import PROCESSES_MAX, RUN_THREADS_MAX, UpstreamPart
+from agent.config.sections.serving import PROCESSES_MAX, RUN_THREADS_MAX, UpstreamSection
 from agent.config.settings import SiteSettings
 from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S
 from agent.drivers.hardware.sysfs_facts import usable_memory_bytes
@@ -321,7 +321,7 @@ def _slots(runs: int, workers: int, *, has_gpus: bool) -> int:
     return min(max(CPU_SLOTS_MIN, 2 * (runs // workers)), SLOTS_MAX // workers)
 
 
-def _upstream(part: UpstreamPart) -> UpstreamSettings:
+def _upstream(part: UpstreamSection) -> UpstreamSettings:
     key_file = "" if part.key_file is None else str(part.key_file)
     return UpstreamSettings(
         part.url, key_file, part.public, part.key_variable, part.requests, part.more_urls, part.timeouts.for_worker()

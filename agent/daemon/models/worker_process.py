@@ -16,7 +16,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Corruption, NotFound
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.hang_criteria import LOOK_S, STOPPED
-from agent.logic.site.site_events_and_effects import BlobDamaged, Judged, ModelFailed, SiteEvent
+from agent.logic.site.site_events_and_effects import AccuracyRequirement, BlobDamaged, ModelFailed, SiteEvent
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
@@ -139,7 +139,7 @@ class WorkerProcess:
         version: ModelVersion,
         providers: tuple[str, ...],
         is_awaited: Callable[[], bool],
-        judged: Judged | None = None,
+        judged: AccuracyRequirement | None = None,
     ) -> BlobDamaged | ModelFailed | bool:
         """Check a model's files, and send them to the worker if ``is_awaited()`` is still true then.
 

@@ -16,12 +16,12 @@ from aiohttp import web
 from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
-from agent.daemon.models.accuracy_check import AccuracyGate
+from agent.daemon.models.accuracy_check import AccuracyCheck
 from agent.daemon.models.dedicated_workers import DedicatedWorkers
 from agent.daemon.models.delayed_unloads import ANSWER_S_MAX, UNLOAD_AFTER_S, DelayedUnloads
-from agent.daemon.models.gpu_driver_wait import LateDriver
+from agent.daemon.models.gpu_driver_wait import GpuDriverWait
 from agent.daemon.models.model_files import ModelFiles, closed_afterwards
-from agent.daemon.models.model_test_load import ModelTrial
+from agent.daemon.models.model_test_load import ModelTestLoad
 from agent.daemon.models.placer import Placer
 from agent.daemon.models.shared_workers import SharedWorkers
 from agent.daemon.models.worker_gateway_links import CALLS_MAX, DEDICATED_INDEX_MIN, GatewayLinks, ToGateway
@@ -80,7 +80,7 @@ class Workers:
         self._retiring: set[WorkerProcess] = set()
         """Workers of former settings or of dropped copies, which answer their last requests."""
         self._numbers = itertools.count(DEDICATED_INDEX_MIN)
-        self._gate = AccuracyGate(plan, self._site, to_gateway, self._numbers, self._log_of)
+        self._gate = AccuracyCheck(plan, self._site, to_gateway, self._numbers, self._log_of)
         self._crashes = 0
         """Dedicated workers that have ended without being told to."""
         self.count_applications: Callable[[], int] = lambda: 0
@@ -89,7 +89,7 @@ class Workers:
         self._feed = feed
         self._lacking_gpu: set[bytes] = set()
         """The models that ``hardware.require_gpu`` has refused; at most those of the catalog."""
-        self._late_driver = LateDriver(self._all, self._retry_refused, spawn)
+        self._late_driver = GpuDriverWait(self._all, self._retry_refused, spawn)
         for index, worker in enumerate(self.shared.workers):
             worker.on_gpu = partial(self._take_reading, worker, plan.device_of(index))
 
@@ -332,15 +332,15 @@ class Workers:
         """Try a model before it is published; one that will have workers of its own may call other models.
 
         Raises:
-            UsageError, Busy: as ``ModelTrial.run``.
+            UsageError, Busy: as ``ModelTestLoad.run``.
             Corruption, NotFound: its files are damaged or not here.
         """
         launch = self._plan.trial(version)
         links, providers = self._links(version, launch), tuple[str, ...]()
         if version.kind.is_shared:
-            trial, providers = ModelTrial(launch), self._plan.providers
+            trial, providers = ModelTestLoad(launch), self._plan.providers
         else:
-            trial = ModelTrial(
+            trial = ModelTestLoad(
                 launch,
                 log=self._log_of(version),
                 connect=links.renew,

@@ -42,7 +42,7 @@ _log = logging.getLogger("atoll.move")
 
 
 class OwnMove:
-    """This site's side of a move; it implements ``Moving``."""
+    """This site's side of a move; it implements ``MoveHandler``."""
 
     def __init__(self, core: Core, renewing: CertificateRenewal, joining: JoinServer, audit: AuditLog) -> None:
         self._audit = audit
@@ -167,11 +167,11 @@ class OwnMove:
 
     # --- for the renewal -------------------------------------------------------------------------
     def wanted(self) -> SiteMove | None:
-        """See ``Moving``."""
+        """See ``MoveHandler``."""
         return self._cleared
 
     async def require_allowed(self, asker: Identity, move: SiteMove) -> None:
-        """See ``Moving``."""
+        """See ``MoveHandler``."""
         ordered = self._pending(asker)
         # An older site repeats the order without ``is_urgent``.
         if ordered is None or replace(move, is_urgent=ordered.is_urgent) != ordered:
@@ -187,7 +187,7 @@ class OwnMove:
             raise Refused(f"a join token for the name {name} is still valid, and its user would replace this site")
 
     async def prepare(self, after: Claims) -> None:
-        """See ``Moving``."""
+        """See ``MoveHandler``."""
 
         async def schedule() -> None:
             cleanup, _ = residency_conflicts.cleanup_for(self._core, after.jurisdiction)
@@ -206,7 +206,7 @@ class OwnMove:
                 await self._audit.write(decision, int(wall_s() * 1000))
 
     def finish(self, after: Claims) -> None:
-        """See ``Moving``."""
+        """See ``MoveHandler``."""
         _log.info("restarting as %s (%s, %s, %s)", after.name, after.region, after.tier, after.jurisdiction)
         self._core.lifecycle.restart()
 

@@ -23,7 +23,7 @@ from agent.wire.catalog_documents import Deployment, FleetSettings
 from agent.wire.documents.kinds import BODIES
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
 from agent.wire.limits import ALIASES_MAX
-from agent.wire.question_types import MoveWanted
+from agent.wire.question_types import MoveRequest
 from agent.wire.questions import SITE_MOVE
 from agent.wire.residency_matching import is_within
 
@@ -182,7 +182,7 @@ def _settings_notes(site: Site, before: Claims, after: Claims) -> Iterator[str]:
 async def _ask(core: Core, before: Claims, after: Claims, *, is_urgent: bool) -> tuple[list[str], list[str]]:
     """Return ``deletes`` and ``waits_for`` as the site tells them, or as far as the catalog does if it is off."""
     place = after.jurisdiction
-    arguments: MoveWanted = {"region": after.region, "jurisdiction": place, "now": is_urgent}
+    arguments: MoveRequest = {"region": after.region, "jurisdiction": place, "now": is_urgent}
     try:
         told = await core.questions.ask(before.name, SITE_MOVE, arguments)
     except (Unreachable, NotFound):

@@ -6,7 +6,7 @@ from random import SystemRandom
 from agent.config.settings import SiteSettings
 from agent.daemon.api.data_provenance import no_data
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
+from agent.daemon.core.findings import Audience, Finding, for_each, problem_if
 from agent.daemon.storage.blob_maintenance import AdminBlobs
 from agent.daemon.storage.blob_scrubbing import BlobScrubbing
 from agent.daemon.storage.catalog_listing import AdminCatalog, orphan_routes
@@ -55,10 +55,10 @@ def _checks(core: Core) -> Iterator[Finding]:
     evidence, remedy = "; ".join(found) or "sound", "free disk space; check the disk"
     if core.store.findings:
         remedy += "; `atoll recover` brings the lost rows back from a backup"
-    readers = Reader.ALL if core.driver.fault else ~Reader.STATUS
+    readers = Audience.ALL if core.driver.fault else ~Audience.STATUS
     yield Finding("database", problem_if(found), evidence, remedy, readers=readers, reasons=found[-1:])
     found = site.blob_retention.damaged()
     remedy = "push the same model file again; other sites make the files of jobs again"
     yield Finding("blobs", problem_if(found), "; ".join(found) or "none is known to be damaged", remedy, reasons=found)
     found = unread(site.catalog, site.swim, site.identities)
-    yield from for_each("unread-documents", "advice", found, readers=Reader.STATUS)
+    yield from for_each("unread-documents", "advice", found, readers=Audience.STATUS)

@@ -19,7 +19,7 @@ from agent.daemon.api.json_bodies import answer, read_digest
 from agent.daemon.api.logins import LOGIN
 from agent.daemon.api.roles import LoginRoute
 from agent.drivers.blobs.blob_store import BlobStore
-from agent.drivers.blobs.file_writing import Incoming
+from agent.drivers.blobs.file_writing import IncomingBlob
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, Corruption, Malformed, NotFound, OutsideResidency, Refused, UsageError
 from agent.foundation.ids import Digest
@@ -39,7 +39,7 @@ SILENCE_S = 60.0
 
 @dataclass(slots=True)
 class _Unfinished:
-    file: Incoming
+    file: IncomingBlob
     used_at: float
     bytes: int = 0
     writing: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -156,7 +156,7 @@ class ResumableUploads:
         await asyncio.to_thread(upload.file.close)
 
 
-def _write(file: Incoming, piece: bytes) -> None:
+def _write(file: IncomingBlob, piece: bytes) -> None:
     for start in range(0, len(piece), CHUNK_BYTES):
         file.add(piece[start : start + CHUNK_BYTES])
 

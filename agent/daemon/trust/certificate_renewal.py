@@ -14,7 +14,7 @@ from typing import Any, Protocol, assert_never
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer
-from agent.daemon.core.findings import Finding, Reader, problem_if
+from agent.daemon.core.findings import Audience, Finding, problem_if
 from agent.daemon.trust.join_server import JoinServer
 from agent.drivers.mesh.certificate_renewal_client import RenewalCalls
 from agent.drivers.mesh.client import MeshClient
@@ -43,8 +43,8 @@ from agent.logic.identity.renewal_plan import (
     RenewalAddress,
     RenewalPlan,
     RenewalRefused,
+    RenewalRequested,
     RoundEnded,
-    Wanted,
 )
 from agent.logic.identity.renewal_protocol import (
     REFERRALS_MAX,
@@ -90,7 +90,7 @@ class CertificateUsers(Struct):
     tell_gateway: Callable[[], None]
 
 
-class Moving(Protocol):
+class MoveHandler(Protocol):
     """Decides about renewals that change a site's name or place."""
 
     def wanted(self) -> SiteMove | None:
@@ -146,7 +146,7 @@ class CertificateRenewal:
         self._plan: RenewalPlan | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._waiting: list[asyncio.Future[str]] = []
-        self.moving: Moving | None = None
+        self.moving: MoveHandler | None = None
         self._has_moved = False
         self.renewed_by = ""
         """Who renewed it last since the start."""
@@ -399,7 +399,7 @@ class CertificateRenewal:
         """
         waiter: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._waiting.append(waiter)
-        self._step(Wanted())
+        self._step(RenewalRequested())
         link_s = self._site.swim.record.link_ms / 1000
         try:
             async with asyncio.timeout(link_limit_s(timeout_s or NOW_TIMEOUT_S, link_s, DIRECT_ROUND_TRIPS)):
@@ -458,7 +458,7 @@ class CertificateRenewal:
         if self._users is not None and (refusals := self._users.client.refusals):
             where, said = next(reversed(refusals.items()))
             evidence = f"{len(refusals)} of {len(members)} members refuse this site; {where} says: {said}"
-            yield Finding("refusals", "problem", evidence, readers=Reader.STATUS)
+            yield Finding("refusals", "problem", evidence, readers=Audience.STATUS)
 
     def issuer_checks(self) -> Iterator[Finding]:
         """Whether sites can go on joining and renewing their certificates."""

@@ -8,13 +8,13 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.logic.identity.certificates import Identity, read_passport
 from agent.logic.identity.claims import REPLACES_MAX
 from agent.logic.identity.known_identities import KnownIdentities
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack
-from agent.wire.question_types import Passports
+from agent.wire.question_types import CertificateChains
 
 
-class Namesakes:
+class CertificatesByName:
     """Searches the members and the peer book. Expired, replaced and revoked certificates count too."""
 
     def __init__(self, identities: KnownIdentities, book: Sequence[Introduction], root: bytes) -> None:
@@ -22,15 +22,15 @@ class Namesakes:
         self._identities = identities
         self._book = book
         self._root = root
-        self._expired: list[tuple[Identity, Passport]] | None = None
+        self._expired: list[tuple[Identity, CertificateChain]] | None = None
 
-    def find(self, name: str) -> list[tuple[Identity, Passport]]:
+    def find(self, name: str) -> list[tuple[Identity, CertificateChain]]:
         """Return the latest first."""
         expired = [pair for pair in self._read_expired() if self._identities.known(pair[0].site) is None]
         found = [pair for pair in (*self._identities.with_passports(), *expired) if pair[0].claims.name == name]
         return sorted(found, key=lambda pair: pair[0].not_before, reverse=True)[:REPLACES_MAX]
 
-    def _read_expired(self) -> list[tuple[Identity, Passport]]:
+    def _read_expired(self) -> list[tuple[Identity, CertificateChain]]:
         if self._expired is None:
             self._expired = []
             known = {passport for _, passport in self._identities.with_passports()}
@@ -39,8 +39,8 @@ class Namesakes:
                     self._expired.append((read_passport(passport, self._root), passport))
         return self._expired
 
-    async def answer(self, arguments: Mapping[str, Any], _: str) -> Passports:
+    async def answer(self, arguments: Mapping[str, Any], _: str) -> CertificateChains:
         """Answer the question ``namesakes``."""
         if not isinstance(name := arguments.get("name"), str):
             raise UsageError("name: expected the name of a site")
-        return Passports(passports=[pack(passport).hex() for _, passport in self.find(name)])
+        return CertificateChains(passports=[pack(passport).hex() for _, passport in self.find(name)])

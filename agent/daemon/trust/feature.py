@@ -12,7 +12,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check, Finding
 from agent.daemon.trust import only_admin_key, people, removed_key_checks
 from agent.daemon.trust.certificate_renewal import CertificateRenewal, CertificateUsers
-from agent.daemon.trust.certificates_by_name import Namesakes
+from agent.daemon.trust.certificates_by_name import CertificatesByName
 from agent.daemon.trust.holdings import dependent_sites
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
@@ -96,7 +96,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *people.routes(core)],
         questions=[
             answer_with(TOKEN, joining.token_for_admin),
-            answer_with(NAMESAKES, Namesakes(core.identities, book, keys.root).answer),
+            answer_with(NAMESAKES, CertificatesByName(core.identities, book, keys.root).answer),
             answer_with(RENEW, renewing.renew_for_admin),
             answer_with(SYNC_CERTIFICATES, partial(sync_certificates, driver)),
         ],

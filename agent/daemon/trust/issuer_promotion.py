@@ -16,7 +16,7 @@ from agent.foundation.errors import AtollError, Refused
 from agent.foundation.ids import SiteId, short
 from agent.logic.identity.certificates import IssuerKey, key_id
 from agent.logic.identity.trust_log import TrustLog
-from agent.wire.mesh_calls import Call, Declined, IssuerKeyOffer, IssuerKeyWanted, Reply
+from agent.wire.mesh_calls import Call, Declined, IssuerKeyOffer, IssuerKeyRequest, Reply
 from agent.wire.messagepack_codec import pack
 
 _log = logging.getLogger("atoll.trust")
@@ -60,10 +60,10 @@ class IssuerSetup:
         return pack(make_issuer_request(keys.passport, keys.site_private, private, wall()))
 
     def wrap(self, others: Handle) -> Handle:
-        """Handle ``IssuerKeyWanted`` calls; pass all others to ``others``."""
+        """Handle ``IssuerKeyRequest`` calls; pass all others to ``others``."""
 
         async def handle(sender: SiteId, message: Call) -> Reply:
-            if not isinstance(message, IssuerKeyWanted):
+            if not isinstance(message, IssuerKeyRequest):
                 return await others(sender, message)
             try:
                 return IssuerKeyOffer(await self.request())

@@ -49,7 +49,7 @@ from agent.logic.identity.trust_log import TrustLog
 from agent.logic.site.site import Site
 from agent.wire.answers.trust import CreatedToken, CreatedTokens
 from agent.wire.documents.site_move import SiteMove
-from agent.wire.membership_records import Closed, SiteRecord
+from agent.wire.membership_records import InboundBlock, SiteRecord
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -274,7 +274,7 @@ class JoinServer:
     def warning(self) -> str:
         """Why a token of this site may be of no use; empty if nothing is known against it."""
         own = self._records().get(self._keys.site)
-        if own is None or not own.closed & Closed.MESH:
+        if own is None or not own.closed & InboundBlock.MESH:
             return ""
         return (
             "other sites cannot call this one, so the token works only within its own network;"
@@ -287,7 +287,7 @@ class JoinServer:
             site: identity.claims.name
             for site, record in self._records().items()
             if site != self._keys.site
-            and not record.closed & ~Closed.DATA  # a join needs only the mesh port
+            and not record.closed & ~InboundBlock.DATA  # a join needs only the mesh port
             and (identity := self._identities.get(site))
         }
         if issuers := sorted(name for site, name in names.items() if site in holders):

@@ -10,7 +10,7 @@ from agent.daemon.api.http_server import read_base64_list
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
-from agent.daemon.core.findings import Finding, Reader, problem_if
+from agent.daemon.core.findings import Audience, Finding, problem_if
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.retired_issuers import retired_issuers
@@ -34,7 +34,7 @@ from agent.wire.answers.trust import (
     TrustEntries,
 )
 from agent.wire.membership_records import Endpoint
-from agent.wire.mesh_calls import Declined, IssuerKeyOffer, IssuerKeyWanted
+from agent.wire.mesh_calls import Declined, IssuerKeyOffer, IssuerKeyRequest
 
 ENTRIES_PER_REQUEST_MAX = 64
 """An operator's change is one entry."""
@@ -124,7 +124,7 @@ class AdminTrust:
                 f"no member {short(site)} is known here",
                 mend="see atoll members; or run atoll issuer request at that site itself",
             )
-        _, reply = await self.mesh.call(site, member.record.endpoint, IssuerKeyWanted(), CALL_TIMEOUT_S)
+        _, reply = await self.mesh.call(site, member.record.endpoint, IssuerKeyRequest(), CALL_TIMEOUT_S)
         if isinstance(reply, IssuerKeyOffer):
             return reply.request
         said = reply.reason if isinstance(reply, Declined) else "a response of another kind"
@@ -152,7 +152,7 @@ class AdminTrust:
         reasons = [] if log.fork is None else [f"the trust log is forked at height {log.fork.height} and frozen"]
         yield Finding("trust-log-fork", problem_if(reasons), self._fork_text(), _MEND_FORK, "cluster", reasons=reasons)
         if trouble := self.issuing.trouble:
-            yield Finding("issuer-key", "problem", trouble, "mend the identity directory", readers=~Reader.STATUS)
+            yield Finding("issuer-key", "problem", trouble, "mend the identity directory", readers=~Audience.STATUS)
         if site.me in log.revoked():
             why = log.reasons().get(site.me, "")
             remedy = "to bring it back with its data, stop its agent and run atoll recover with a new token"
@@ -160,7 +160,7 @@ class AdminTrust:
             yield Finding("revoked", "problem", "it is revoked", remedy, title="this site", reasons=reasons)
         elif site.identity.issuer in log.revoked():
             evidence = "this site's certificate is by an issuer that was removed"
-            yield Finding("removed-issuer", "problem", evidence, readers=Reader.STATUS)
+            yield Finding("removed-issuer", "problem", evidence, readers=Audience.STATUS)
 
     def _fork_text(self) -> str:
         fork = self.trust_log.fork

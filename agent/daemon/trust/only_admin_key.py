@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.logic.identity.admin_names import admin_title
 from agent.logic.identity.trust_log import TrustLog
 
@@ -18,4 +18,4 @@ def advice(trust: TrustLog, own: bytes | None, file: Path) -> list[Finding]:
     remedy = (
         "on another machine: atoll admin key --out FILE; then, with the root key: atoll admin add PUBLIC --name NAME"
     )
-    return [Finding("only-admin-key", "advice", evidence, remedy, readers=Reader.DOCTOR)]
+    return [Finding("only-admin-key", "advice", evidence, remedy, readers=Audience.DOCTOR)]

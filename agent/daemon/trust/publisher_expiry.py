@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from agent.daemon.core.expiry_notice import is_notice_due
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.logic.catalog.catalog import Catalog
 from agent.logic.identity.publishers import format_time
 from agent.wire.documents.kinds import key_of
@@ -23,6 +23,6 @@ def check_expiry(catalog: Catalog, now: float) -> Iterator[Finding]:
                 f"{publisher.owner} cannot publish after {format_time(publisher.expires_at_s)}; its models stay",
                 f"atoll publisher change {publisher.owner} --expires 90d extends its key",
                 scope="cluster",
-                readers=~Reader.STATUS,
+                readers=~Audience.STATUS,
                 alert_key=f"publisher expiry {publisher.owner}",
             )

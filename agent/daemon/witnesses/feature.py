@@ -10,10 +10,10 @@ from aiohttp import web
 from agent.daemon.api.data_provenance import no_data, open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.site_names import name_of
-from agent.daemon.core.witness_records import PATIENCE_S, SealedNotes
-from agent.daemon.witnesses.record_storage import NoteKeeping
+from agent.daemon.core.witness_records import PATIENCE_S, WitnessRecords
+from agent.daemon.witnesses.record_storage import WitnessRecordStorage
 from agent.logic.serving.error_responses import END_THE_WAIT
 from agent.wire.answers.status import WitnessesStatus, WitnessWait
 from agent.wire.answers.witnesses import SkippedWait, Witnesses, WitnessRow
@@ -44,27 +44,27 @@ def wire_witnesses(core: Core) -> Feature:
 
     return Feature(
         routes=[web.get("/1/witnesses", show), web.post("/1/witnesses/skip", skip)],
-        calls=[NoteKeeping(core.site, core.store, notes.lost_s).wrap],
+        calls=[WitnessRecordStorage(core.site, core.store, notes.lost_s).wrap],
         checks=[open_to_members(lambda: _check(notes))],
         status=no_data(status),
         tasks=[notes.run],
     )
 
 
-async def wait_for_witnesses(notes: SealedNotes) -> None:
+async def wait_for_witnesses(notes: WitnessRecords) -> None:
     """Delay a restored site's readiness for as long as its wait usually takes, so that scripts see no refusal."""
     with suppress(TimeoutError):
         async with asyncio.timeout(PATIENCE_S + 1):
             await notes.wait_until_merged()
 
 
-def _check(notes: SealedNotes) -> Iterator[Finding]:
+def _check(notes: WitnessRecords) -> Iterator[Finding]:
     trouble = notes.trouble()
     if notes.is_waiting:
         evidence = f"{trouble}; its tokens, code, samples and budgets are held back"
         yield Finding("witnesses", "problem", evidence, END_THE_WAIT)
     elif trouble:
         remedy = "start those sites, or retire them if they are gone permanently; this site keeps trying"
-        yield Finding("witnesses", "advice", trouble, remedy, readers=~Reader.STATUS)
+        yield Finding("witnesses", "advice", trouble, remedy, readers=~Audience.STATUS)
     elif witnesses := notes.witnesses():
         yield Finding("witnesses", "ok", f"{sum(witnesses.values())} of {len(witnesses)} have this site's latest note")

@@ -14,7 +14,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.site.mesh.state_sync import digest8
 from agent.logic.site.site import Site
 from agent.wire.mesh_calls import Call, Declined, Reply
-from agent.wire.witness_record_messages import KeepNote, NoteKept
+from agent.wire.witness_record_messages import StoreWitnessRecord, WitnessRecordStored
 
 NOTE_KEY: Final = "sealed_note"
 """The first word of the key of a ``meta`` row with a note. The address, the writer and this site's last loss follow."""
@@ -22,7 +22,7 @@ KEPT_BYTES_MAX: Final = 256 << 20
 """All notes together. Most have about a kilobyte, and each site can store only one."""
 
 
-class NoteKeeping:
+class WitnessRecordStorage:
     """A witness. It cannot read the notes."""
 
     def __init__(self, site: Site, store: Store, lost_s: float) -> None:
@@ -33,10 +33,10 @@ class NoteKeeping:
         self._changing = asyncio.Lock()
 
     def wrap(self, others: Handle) -> Handle:
-        """Handle ``KeepNote``; pass all other calls to ``others``."""
+        """Handle ``StoreWitnessRecord``; pass all other calls to ``others``."""
 
         async def handle(sender: SiteId, message: Call) -> Reply:
-            if not isinstance(message, KeepNote):
+            if not isinstance(message, StoreWitnessRecord):
                 return await others(sender, message)
             try:
                 async with self._changing:
@@ -46,7 +46,7 @@ class NoteKeeping:
 
         return handle
 
-    async def _answer(self, sender: SiteId, request: KeepNote) -> NoteKept:
+    async def _answer(self, sender: SiteId, request: StoreWitnessRecord) -> WitnessRecordStored:
         query = "SELECT key, value FROM meta WHERE key GLOB ?"
         rows = await read_rows(self._store, query, f"{NOTE_KEY} {request.address.hex()} *")
         unmerged = next((row["value"] for row in rows if sha256(row["value"]).digest() not in request.merged), b"")
@@ -55,9 +55,9 @@ class NoteKeeping:
         # A note that came back with this site's own backup may have been replaced after that backup.
         has_latest = any(row["key"].endswith(f" {self._lost_s}") for row in rows)
         catalog = digest8(self._site.catalog, self._site.trust)
-        return NoteKept(unmerged, 0 if has_latest else ceil(self._lost_s), catalog)
+        return WitnessRecordStored(unmerged, 0 if has_latest else ceil(self._lost_s), catalog)
 
-    async def _keep(self, sender: SiteId, request: KeepNote) -> None:
+    async def _keep(self, sender: SiteId, request: StoreWitnessRecord) -> None:
         """Other witnesses know the address too, so a site replaces only its own note and its former identities'."""
         if (identity := self._site.identities.get(sender)) is None:
             raise Refused("the sender is not known here yet")

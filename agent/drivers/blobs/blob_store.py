@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Final
 
 from agent.drivers.blobs.fetch import BlobFetch, ChunkSource
-from agent.drivers.blobs.file_writing import BlobFiles, Incoming, PartialFile, absent, file_chunks, name_of
+from agent.drivers.blobs.file_writing import BlobFiles, IncomingBlob, PartialFile, absent, file_chunks, name_of
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.directory_fsync_and_listing import blobs_in
 from agent.drivers.system.disk_errors import fault_of
@@ -284,11 +284,11 @@ class BlobStore:
         finally:
             await asyncio.to_thread(writer.close)
 
-    async def begin_incoming(self, bytes_max: int = BLOB_BYTES_MAX) -> Incoming:
+    async def begin_incoming(self, bytes_max: int = BLOB_BYTES_MAX) -> IncomingBlob:
         """Begin a blob to which the caller adds chunks. The caller closes it, also after ``publish``."""
-        return await asyncio.to_thread(Incoming, self._files, bytes_max)
+        return await asyncio.to_thread(IncomingBlob, self._files, bytes_max)
 
-    async def publish(self, writer: Incoming) -> Digest:
+    async def publish(self, writer: IncomingBlob) -> Digest:
         """Store a blob that has all of its chunks; errors as ``put_file``."""
         return self._stored(await asyncio.to_thread(writer.publish))
 
@@ -313,7 +313,7 @@ class BlobStore:
                 raise Busy(f"blob {short(digest)} was just being removed", mend="store it again")
 
     def _put(self, chunks: Iterable[bytes]) -> Digest:
-        with contextlib.closing(Incoming(self._files, BLOB_BYTES_MAX)) as writer:
+        with contextlib.closing(IncomingBlob(self._files, BLOB_BYTES_MAX)) as writer:
             for chunk in chunks:
                 writer.add(chunk)
             return writer.publish()

@@ -1,6 +1,6 @@
 """The files of the blob store, and how a blob is written or fetched into them.
 
-A blob being stored is an ``Incoming`` file, which becomes the blob or is deleted. A blob being fetched is a
+A blob being stored is an ``IncomingBlob`` file, which becomes the blob or is deleted. A blob being fetched is a
 ``PartialFile``, which stays until it is complete. Both are synchronous and run in threads.
 """
 
@@ -152,7 +152,7 @@ class BlobFiles:
             self.room.release(name_of(digest))
 
 
-class Incoming:
+class IncomingBlob:
     """A blob being stored: a temporary file that becomes the blob or is deleted."""
 
     def __init__(self, files: BlobFiles, bytes_max: int) -> None:

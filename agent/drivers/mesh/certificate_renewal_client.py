@@ -27,7 +27,7 @@ from agent.logic.identity.certificates import read_passport
 from agent.logic.identity.join_tokens import IssuerProof
 from agent.logic.identity.renewal_protocol import REPLY_ENTRIES_BYTES_MAX, RenewalReply, make_renewal
 from agent.wire.documents.site_move import SiteMove
-from agent.wire.membership_records import Endpoint, Passport
+from agent.wire.membership_records import CertificateChain, Endpoint
 from agent.wire.messagepack_codec import pack, unpack
 
 TIMEOUT_S = 10.0
@@ -92,7 +92,7 @@ class RenewalCalls:
                 ) as session,
             ):
                 shown = unpack(IssuerProof, await _request(session, proxy, "GET", CHAIN_PATH, None))
-                there = read_passport(Passport(shown.chain), keys.root)
+                there = read_passport(CertificateChain(shown.chain), keys.root)
                 return await _request(session, proxy, "POST", path, request(there.site), bytes_max)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise Unreachable("it does not respond", why=_reason(error, host, port, proxy)) from None

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import count
 from typing import Any, Final
 
-from agent.drivers.mesh.home_relay_connections import HomeConnections
+from agent.drivers.mesh.home_relay_connections import HomeRelayConnections
 from agent.drivers.network import tcp_connect, tls
 from agent.drivers.network.connection_pool import Dialed, Target
 from agent.drivers.network.http_proxy import Proxy
@@ -26,7 +26,7 @@ from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.logic.membership.member_addresses import can_relay, has_one_port, ip_of, is_hidden, is_off_limits
-from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPlanner, Way
+from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPath, ConnectionPlanner
 from agent.wire.home_relay_messages import CallBack
 from agent.wire.membership_records import Address
 
@@ -62,7 +62,7 @@ class Dialer:
         keys: SiteKeys,
         verify: tls.Verify,
         planner: ConnectionPlanner,
-        homes: HomeConnections,
+        homes: HomeRelayConnections,
         proxy: Proxy | None = None,
     ) -> None:
         """The other collaborators are set later, because they need this dialer."""
@@ -127,7 +127,7 @@ class Dialer:
         ways = self._planner.ways(site, monotonic_s(), is_guest=is_guest, may_detour=False, may_relay=False)
         return (await self._by_any(ways, Target(site), caller)).socket
 
-    async def _by_any(self, ways: Sequence[Way], target: Target, caller: SiteId) -> Dialed:
+    async def _by_any(self, ways: Sequence[ConnectionPath], target: Target, caller: SiteId) -> Dialed:
         site, planner = target.site, self._planner
         assert site is not None, "a member"
         has_homes = bool(planner.members[site].record.homes)
@@ -140,7 +140,7 @@ class Dialer:
         errors: list[OSError] = []
         """The errors of the ways that should have worked."""
 
-        async def attempt(way: Way) -> Dialed:
+        async def attempt(way: ConnectionPath) -> Dialed:
             try:
                 dialed = await self._by(way, target, caller)
             except OSError as error:
@@ -161,7 +161,7 @@ class Dialer:
             raise OSError(why)
         raise errors[0] if errors else OSError("it cannot be called, and no relay reaches it")
 
-    def _head_start_s(self, way: Way, site: SiteId) -> float:
+    def _head_start_s(self, way: ConnectionPath, site: SiteId) -> float:
         members = self._planner.members
         if way.kind == "direct":
             patient_s = link_limit_s(PATIENT_HEAD_START_S, self.link_s(site), 1)
@@ -172,7 +172,7 @@ class Dialer:
         punch_s = PUNCH_TIMEOUT_S if way.kind == "punched" else 0.0
         return HEAD_START_S + DETOUR_ROUND_TRIPS * slowest_s + punch_s
 
-    async def _by(self, way: Way, target: Target, caller: SiteId) -> Dialed:
+    async def _by(self, way: ConnectionPath, target: Target, caller: SiteId) -> Dialed:
         site, via = target.site, way.via
         assert site is not None, "a member"
         if via is None:
@@ -291,9 +291,9 @@ class Dialer:
         for good.
         """
         if is_hidden(self._planner.own()):
-            way = Way("punched", relay)
+            way = ConnectionPath("punched", relay)
         else:
-            way = Way("reversed", self._me if site in self._homes.guests else relay)
+            way = ConnectionPath("reversed", self._me if site in self._homes.guests else relay)
         with contextlib.suppress(OSError):
             (await self._by(way, Target(site), self._me)).close()
             self._planner.worked(site, way, monotonic_s())

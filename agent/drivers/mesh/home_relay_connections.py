@@ -29,7 +29,7 @@ WebSocket = web.WebSocketResponse | aiohttp.ClientWebSocketResponse
 _Outbox = asyncio.Queue[bytes]
 
 
-class HomeConnections:
+class HomeRelayConnections:
     """The open connections of one site with its homes and its guests."""
 
     def __init__(self, links: set[SiteId], guests_max: int) -> None:

@@ -16,7 +16,7 @@ import aiohttp
 from aiohttp import web
 
 from agent.drivers.mesh.dialer import DIRECT_TIMEOUT_S, Dialer
-from agent.drivers.mesh.relay_server import RelayPlaces, number_in, site_in
+from agent.drivers.mesh.relay_server import RelaySlots, number_in, site_in
 from agent.drivers.mesh.server import MemberHandler
 from agent.drivers.network.connection_pool import Target
 from agent.drivers.network.splice import HEARTBEAT_S, SocketLink, SplicedConnection, StreamLink, splice
@@ -40,12 +40,10 @@ OpenSocket = Callable[[SiteId, str], Awaitable[aiohttp.ClientWebSocketResponse]]
 """Opens a WebSocket at a member; raises ``AtollError``."""
 
 
-class OlderRelay:
+class LegacyRelay:
     """One site's part in such connections: as their relay, their caller, or their target."""
 
-    def __init__(
-        self, planner: ConnectionPlanner, dialer: Dialer, places: RelayPlaces, open_socket: OpenSocket
-    ) -> None:
+    def __init__(self, planner: ConnectionPlanner, dialer: Dialer, places: RelaySlots, open_socket: OpenSocket) -> None:
         self._planner, self._dialer, self._places = planner, dialer, places
         self._open_socket = open_socket
         self._numbers = count(1)

@@ -71,7 +71,7 @@ _A, _PTR, _TXT, _AAAA, _SRV = 1, 12, 16, 28, 33
 _log = logging.getLogger("atoll.mdns")
 
 
-class Sighting(Struct):
+class DiscoveredAddress(Struct):
     """One announced address of a site."""
 
     endpoint: Endpoint
@@ -82,7 +82,7 @@ class Sighting(Struct):
     """The host that sent it."""
 
 
-Found = Callable[[Sighting], None]
+Found = Callable[[DiscoveredAddress], None]
 _Announcement = tuple[Choice, Endpoint, tuple[str, ...], int]
 
 
@@ -226,7 +226,7 @@ class _Listener(RecordUpdateListener):
         self._counts.taken += 1
         for address in addresses:
             endpoint = Endpoint(address, info.port, advert.data_port)
-            self._found(Sighting(endpoint, advert.site, advert.sequence, sender))
+            self._found(DiscoveredAddress(endpoint, advert.site, advert.sequence, sender))
         return True
 
     def stop(self) -> None:
@@ -415,7 +415,7 @@ async def browse_once(
     """
     sightings: dict[tuple[Endpoint, SiteId], None] = {}
 
-    def found(sighting: Sighting) -> None:
+    def found(sighting: DiscoveredAddress) -> None:
         if len(sightings) < RECORDS_MAX:
             sightings[sighting.endpoint, sighting.site] = None
 

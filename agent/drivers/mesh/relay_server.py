@@ -13,7 +13,7 @@ from typing import Final
 from aiohttp import web
 
 from agent.drivers.mesh.dialer import ASK_PATH, COME_PATH, DETOUR_TIMEOUT_S, FROM_PATH, PUNCH_PATH, TO_PATH, Dialer
-from agent.drivers.mesh.home_relay_connections import HOME_PATH, HomeConnections
+from agent.drivers.mesh.home_relay_connections import HOME_PATH, HomeRelayConnections
 from agent.drivers.mesh.server import MemberHandler
 from agent.drivers.network.tls_detach import accept_detach
 from agent.drivers.system.link_timeouts import link_timeout
@@ -33,7 +33,7 @@ Copy = Callable[[SiteId, SiteId, socket.socket, socket.socket], Awaitable[None]]
 """Copies between the sockets of a caller and its target until they end, and closes them."""
 
 
-class RelayPlaces:
+class RelaySlots:
     """Decides whether this site relays one more connection."""
 
     def __init__(self, planner: ConnectionPlanner, connections_max: int) -> None:
@@ -76,7 +76,7 @@ class RelayServer:
     """The routes under ``/relay/2``."""
 
     def __init__(
-        self, planner: ConnectionPlanner, dialer: Dialer, homes: HomeConnections, places: RelayPlaces, copy: Copy
+        self, planner: ConnectionPlanner, dialer: Dialer, homes: HomeRelayConnections, places: RelaySlots, copy: Copy
     ) -> None:
         self._planner, self._dialer, self._homes = planner, dialer, homes
         self._places, self._copy = places, copy

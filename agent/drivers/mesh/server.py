@@ -22,7 +22,7 @@ from agent.drivers.mesh.routes import (
 from agent.drivers.network import tls
 from agent.drivers.network.connection_pool import close_refused
 from agent.drivers.network.tcp_connect import set_keepalive
-from agent.drivers.network.tls_handshake_limits import Divert, HandshakeGate, MemberAddresses
+from agent.drivers.network.tls_handshake_limits import Divert, HandshakeLimiter, MemberAddresses
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import AtollError, Busy, ConfigError, Malformed, NotFound, Refused
 from agent.foundation.ids import SiteId
@@ -35,7 +35,7 @@ CALLS_WAITING_MAX = 20_000
 ANSWER_TIMEOUT_S = 90.0
 """Longer than any caller waits; bounds calls without an answer."""
 CONNECTIONS_MAX = 4096
-"""More than one from each member of a large mesh; ``HandshakeGate`` limits strangers."""
+"""More than one from each member of a large mesh; ``HandshakeLimiter`` limits strangers."""
 REFUSAL_CHARS_MAX = 400
 """Keeps the head of a response within what ``tls_detach`` reads."""
 STRANGER_REQUESTS_MAX = 4
@@ -81,7 +81,7 @@ class MeshServer:
     ) -> None:
         """``chain``: this site's certificate chain for joining sites, packed; ``join`` answers a packed request.
 
-        ``member_addresses`` lists the addresses of known members (see ``HandshakeGate``). ``renew`` answers a
+        ``member_addresses`` lists the addresses of known members (see ``HandshakeLimiter``). ``renew`` answers a
         packed ``RenewalRequest``; None: this site renews no certificates. ``relay``: the handlers under
         ``/relay``, by path. ``enrol`` answers a packed ``EnrolRequest``.
         """
@@ -90,13 +90,13 @@ class MeshServer:
         self._context = tls.server_context(keys)
         self._chain, self._join, self._renew = chain, join, renew
         self._runner: web.AppRunner | None = None
-        self.gate: HandshakeGate | None = None
+        self.gate: HandshakeLimiter | None = None
         self._waiting = 0
         self.refused = 0
         """Refused connections and calls: no certificate, revoked, or invalid."""
 
     async def start(self, host: str, port: int, divert: Divert | None = None, *, is_paused: bool = False) -> None:
-        """Start to listen; with an empty ``host``, serve only adopted connections. ``divert``: see ``HandshakeGate``.
+        """Listen; with an empty ``host``, serve only adopted connections. ``divert``: see ``HandshakeLimiter``.
 
         ``is_paused``: connections wait in the kernel until ``resume``.
 
@@ -129,7 +129,7 @@ class MeshServer:
                 max_headers=32,
             )
 
-        self.gate = HandshakeGate(accept, self._context, self._member_addresses)
+        self.gate = HandshakeLimiter(accept, self._context, self._member_addresses)
         self.gate.divert = divert
         try:
             if host:

@@ -106,7 +106,7 @@ class _ConnectionClass:
     handshakes: "OrderedDict[asyncio.Task[None], _Pending]" = field(default_factory=OrderedDict)
 
 
-class HandshakeGate:
+class HandshakeLimiter:
     """A listening socket; ``factory`` creates a protocol for each accepted connection."""
 
     def __init__(

@@ -77,7 +77,7 @@ def closed_error() -> Unreachable:
     return Unreachable("the channel is closed", why="the other process is gone")
 
 
-class Assembly:
+class FrameAssembler:
     """Assembles frames from single reads."""
 
     def __init__(self) -> None:
@@ -130,7 +130,7 @@ class BlockingChannel:
         """Take over ``connection`` (a connected AF_UNIX stream socket)."""
         connection.setblocking(True)
         self._connection = connection
-        self._assembly = Assembly()
+        self._assembly = FrameAssembler()
         self._sending = threading.Lock()
 
     @classmethod

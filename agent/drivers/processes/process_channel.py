@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Self
 
-from agent.drivers.processes.blocking_channel import Assembly, Frame, ancillary, closed_error, header
+from agent.drivers.processes.blocking_channel import Frame, FrameAssembler, ancillary, closed_error, header
 from agent.foundation.errors import Busy, Malformed, Unreachable
 
 LATER_S = 0.05
@@ -49,7 +49,7 @@ class Channel:
         connection.setblocking(False)
         self._connection = connection
         self._loop = asyncio.get_running_loop()
-        self._assembly = Assembly()
+        self._assembly = FrameAssembler()
         self._outgoing: deque[_Outgoing] = deque()
         self._later = b""
         """Frames that are sent with the next one."""

@@ -71,7 +71,7 @@ from agent.logic.identity.passphrase_normalization import PASSPHRASE_CHARS_MIN, 
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import Genesis
 from agent.logic.identity.trust_log_signing import sign_entry
-from agent.wire.membership_records import PackedTrustLog, Passport
+from agent.wire.membership_records import CertificateChain, PackedTrustLog
 from agent.wire.messagepack_codec import pack, unpack
 
 FILE_BYTES_MAX = 16 << 20
@@ -115,16 +115,16 @@ class SiteKeys(Struct):
         return hmac.digest(self.site_private.private_bytes_raw(), b"atoll training", "sha256")
 
     @property
-    def passport(self) -> Passport:
+    def passport(self) -> CertificateChain:
         """The certificate chain that this site shows to others."""
-        return Passport(self.chain)
+        return CertificateChain(self.chain)
 
 
 class Certificates(Struct):
     """Whose an identity folder is, also if it has no private keys."""
 
     identity: Identity
-    passport: Passport = field(repr=False)
+    passport: CertificateChain = field(repr=False)
     root: bytes = field(repr=False)
 
 
@@ -310,7 +310,7 @@ def store_chain(keys: SiteKeys, chain: tuple[bytes, ...]) -> SiteKeys:
         ConfigError: the folder cannot be written.
         Malformed, Refused: the chain belongs to another cluster; nothing was written.
     """
-    renewed = read_passport(Passport(chain), keys.root)
+    renewed = read_passport(CertificateChain(chain), keys.root)
     own = keys.identity
     if (renewed.site, renewed.claims.gossip_key) != (own.site, own.claims.gossip_key):
         raise ConfigError("the renewed certificate is for another key", mend="renew again")
@@ -443,7 +443,7 @@ def load_certificates(directory: Path) -> Certificates:
     """
     root = load_root_certificate(directory / "root.pem")
     chain, identity = _load_chain(directory / "chain.pem", root)
-    return Certificates(identity, Passport(chain), root)
+    return Certificates(identity, CertificateChain(chain), root)
 
 
 def load_gossip_key(directory: Path) -> X25519PrivateKey:
@@ -543,7 +543,7 @@ def _load_trust(path: Path, cluster: bytes) -> tuple[bytes, ...]:
 def _load_chain(path: Path, root: bytes) -> tuple[tuple[bytes, ...], Identity]:
     chain = _load_certificates(path)
     try:
-        return chain, read_passport(Passport(chain), root)
+        return chain, read_passport(CertificateChain(chain), root)
     except AtollError as error:
         raise _damaged(path, str(error)) from error
 

@@ -19,7 +19,7 @@ _MEND: Final = (
 )
 
 
-class TensorMemory(Struct):
+class StoredTensorMeaning(Struct):
     """What a model's tensors have meant at this site."""
 
     confirmed_ms: int = 0
@@ -38,17 +38,17 @@ def list_memories(folder: Path) -> list[Path]:
     return sorted(folder.glob("[0-9a-f]" * 64))
 
 
-def read_memory(path: Path) -> TensorMemory | None:
+def read_memory(path: Path) -> StoredTensorMeaning | None:
     """Return None if there is no such file; raise ``Corruption`` if it is damaged."""
     return read_state_file(path, _decode, _MEND)
 
 
-def _decode(content: bytes) -> TensorMemory:
+def _decode(content: bytes) -> StoredTensorMeaning:
     fields = orjson.loads(content)
-    return TensorMemory(int(fields["confirmed_ms"]), dict(fields["facts"]))
+    return StoredTensorMeaning(int(fields["confirmed_ms"]), dict(fields["facts"]))
 
 
-def write_memory(path: Path, memory: TensorMemory) -> None:
+def write_memory(path: Path, memory: StoredTensorMeaning) -> None:
     """Replace a model's file; raises ``OSError``."""
     path.parent.mkdir(mode=0o700, exist_ok=True)
     replace_file(path, orjson.dumps({"confirmed_ms": memory.confirmed_ms, "facts": memory.facts}))

@@ -20,7 +20,7 @@ REMAINDER = "remainder"
 """The file with the rounding error of the last counted update; with ``-ROUND``, of an update not yet counted."""
 
 
-class Gate:
+class PrivacyFilter:
     """Starts a new process for each use, so that none sees the updates of two jobs."""
 
     def __init__(self, start: Callable[[Job], Awaitable[WorkerProcess]], folder: Callable[[str], Path]) -> None:

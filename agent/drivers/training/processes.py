@@ -28,7 +28,7 @@ from agent.drivers.training.aggregation_process import AggregationProcess
 from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.launcher_interface import RoundLauncher
-from agent.drivers.training.privacy_filter_process import Gate
+from agent.drivers.training.privacy_filter_process import PrivacyFilter
 from agent.drivers.training.private_round import READER, WEIGHT, PrivateRound
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.trainer_client import (
@@ -74,8 +74,8 @@ from agent.logic.training.trainer_messages import (
     Plan,
     Rank,
     RowCheckRequest,
-    RowTrialReply,
-    RowTrialRequest,
+    RowDryRunReply,
+    RowDryRunRequest,
     ServeRequest,
     TrainingTooLong,
     TrainProgress,
@@ -200,7 +200,7 @@ class Trainers:
         )
         self._slots: dict[str, _Slot] = {}
         self.aggregation = AggregationProcess(self._start_aggregation, self.make_folder)
-        self.gate = Gate(self._start_gate, self.locate_folder)
+        self.gate = PrivacyFilter(self._start_gate, self.locate_folder)
         self._single_use: dict[WorkerProcess, str] = {}
         """Trainers for a single request, with their job."""
         self._starting: dict[object, str] = {}
@@ -461,7 +461,7 @@ class Trainers:
                     raise
             return trainer.new_rows
 
-    async def try_rows(self, job: Job, data: LocalData, code: JobFiles | None, rows_max: int) -> RowTrialReply:
+    async def try_rows(self, job: Job, data: LocalData, code: JobFiles | None, rows_max: int) -> RowDryRunReply:
         """Count the rows on which the code fails, in a folder that the job's trainers cannot find.
 
         Raises:
@@ -471,7 +471,7 @@ class Trainers:
         self._row_trials[trial.id] = job
         try:
             async with self._single_use_trainer(trial, data, code, is_loaded=False, folder="trial") as trainer:
-                return await trainer.ask(RowTrialRequest(rows_max), expect=RowTrialReply, timeout_s=PREPARE_S_MAX)
+                return await trainer.ask(RowDryRunRequest(rows_max), expect=RowDryRunReply, timeout_s=PREPARE_S_MAX)
         finally:
             del self._row_trials[trial.id]
             await asyncio.to_thread(shutil.rmtree, self.locate_folder(trial.id), ignore_errors=True)

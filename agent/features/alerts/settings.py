@@ -27,7 +27,7 @@ SMTPS_PORT = 465
 
 
 @dataclass(frozen=True, slots=True)
-class ReceiverPart:
+class ReceiverSection:
     """A service that gets each alert in its own form; see docs/operate/alerts.md."""
 
     format: Literal["atoll", "slack", "teams", "discord", "pagerduty", "alertmanager"] = setting("atoll", DELEGATED)
@@ -56,7 +56,7 @@ class ReceiverPart:
 
 
 @dataclass(frozen=True, slots=True)
-class AlertsPart:
+class AlertsSection:
     """Alerts when something is wrong here or another site is gone, and when that is resolved."""
 
     webhook: Annotated[str | None, webhook_url] = setting(
@@ -105,7 +105,7 @@ class AlertsPart:
     after_s: Annotated[float, Between(0.0, 86_400.0)] = setting(60.0, DELEGATED, is_live=True)
     """How long a problem must last before an alert is sent, and be gone before it counts as resolved, seconds."""
 
-    receivers: Annotated[Mapping[str, ReceiverPart], LengthLimit(ALERT_RECEIVERS_MAX), Keys(IS_NAME)] = named_tables(
+    receivers: Annotated[Mapping[str, ReceiverSection], LengthLimit(ALERT_RECEIVERS_MAX), Keys(IS_NAME)] = named_tables(
         example="chat", is_live=True
     )
 
@@ -125,7 +125,7 @@ class AlertsPart:
         return "none" if is_loopback(host) else "starttls"
 
 
-def problems_of_alerts(alerts: AlertsPart) -> Iterator[Problem]:
+def problems_of_alerts(alerts: AlertsSection) -> Iterator[Problem]:
     """Yield the problems of keys that do not fit together."""
     for key, needed in (
         ("webhook_secret_file", "webhook"),
@@ -145,7 +145,7 @@ def problems_of_alerts(alerts: AlertsPart) -> Iterator[Problem]:
         )
 
 
-def _problems_of_receiver(receiver: ReceiverPart) -> Iterator[str]:
+def _problems_of_receiver(receiver: ReceiverSection) -> Iterator[str]:
     form = receiver.format
     urls = [key for key in ("url", "url_file", "url_variable") if getattr(receiver, key)]
     keys = [key for key in ("key_file", "key_variable") if getattr(receiver, key)]

@@ -6,7 +6,7 @@ MANIFEST = Manifest(
     settings=(
         Section(
             "backups",
-            "settings:BackupsPart",
+            "settings:BackupsSection",
             check="settings:problems_of_backups",
             before="training",
             also_checked=("site",),

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Annotated
 
 from agent.config.field_validators import IS_NAME, absolute_path
-from agent.config.sections.site import SitePart
+from agent.config.sections.site import SiteSection
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
 
@@ -26,7 +26,7 @@ def _are_public_keys(recipients: Sequence[str]) -> str | None:
 
 
 @dataclass(frozen=True, slots=True)
-class BackupsPart:
+class BackupsSection:
     """Backups that the site makes by itself, and those that it holds. See docs/operate/backup.md."""
 
     recipients: Annotated[tuple[str, ...], LengthLimit(16), _are_public_keys] = setting(
@@ -58,7 +58,7 @@ class BackupsPart:
     """Disk space for the backups of other sites, MiB. One site gets at most half of it. 0: accept none."""
 
 
-def problems_of_backups(part: BackupsPart, site: SitePart) -> Iterator[Problem]:
+def problems_of_backups(part: BackupsSection, site: SiteSection) -> Iterator[Problem]:
     """Yield the problems of keys that do not fit together."""
     folder = part.folder
     if folder and part.sites:

@@ -10,7 +10,7 @@ from agent.foundation.toml_reading import Each, LengthLimit
 
 
 @dataclass(frozen=True, slots=True)
-class ErasurePart:
+class ErasureSection:
     """Who may erase a person here with `atoll dataset forget --fleet`; see docs/compliance/erasure.md."""
 
     admins: bool = setting(False, FILE_ONLY, is_live=True)

@@ -4,10 +4,10 @@ from agent.foundation.feature_manifest import Commands, Daemon, Manifest, OnDema
 
 MANIFEST = Manifest(
     settings=(
-        Section("sources", "settings.sections:SourcePart", before="snapshots", tables="settings.sections:SOURCES"),
+        Section("sources", "settings.sections:SourceSection", before="snapshots", tables="settings.sections:SOURCES"),
         Section(
             "sinks",
-            "settings.sections:SinkPart",
+            "settings.sections:SinkSection",
             check="settings.sections:problems_of_sinks_and_sources",
             also_checked=("sources",),
             before="snapshots",

@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
-from agent.gateway.core.fair_slots import FairPlaces, ServerPlaces
+from agent.gateway.core.fair_slots import FairSlots, ServerSlots
 from agent.gateway.core.inference_dataclasses import Run
 from agent.gateway.core.model_to_model_connection import CallsLink
 from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone, WorkerLink
@@ -60,7 +60,7 @@ class _Held:
     turn: QueueTurn
     taken_at: float
     """Monotonic seconds."""
-    server: FairPlaces[None] | None
+    server: FairSlots[None] | None
     """The model server's places, one of which the request also holds; None if the model runs here."""
     is_removed: bool
     """The place goes to no further request."""
@@ -90,7 +90,7 @@ class CodeProcess:
 class CodeWorkerPool:
     """The processes of one model version."""
 
-    def __init__(self, key: bytes, admission: Admission, servers: MutableMapping[str, ServerPlaces]) -> None:
+    def __init__(self, key: bytes, admission: Admission, servers: MutableMapping[str, ServerSlots]) -> None:
         """Needs a running loop when it is used.
 
         ``servers``: places of the requests to each model server beside the site, whose models share them.
@@ -105,12 +105,12 @@ class CodeWorkerPool:
         """Measures the times of a language model; None for code."""
         self._measured_at = monotonic_s()
         self._metadata = ""
-        self._places: FairPlaces[CodeProcess] = FairPlaces(flow_max=_flow_processes_max)
+        self._places: FairSlots[CodeProcess] = FairSlots(flow_max=_flow_processes_max)
         self._servers = servers
         self._upstream = ""
         """Name of the server that has the model; empty if it runs here."""
         self._server_group, self._places_max = "", 0
-        self._shared: ServerPlaces | None = None
+        self._shared: ServerSlots | None = None
         """Keeps the queue in ``servers``, which forgets those that no model uses."""
         self._processes: set[CodeProcess] = set()
         self._running = 0
@@ -219,11 +219,11 @@ class CodeWorkerPool:
         self._server_group, self._places_max = server_group, places
         self._server()
 
-    def _server(self) -> ServerPlaces | None:
+    def _server(self) -> ServerSlots | None:
         """Return the queue that the model shares with the other models of the same servers."""
         if self._upstream:
             key = self._upstream + self._server_group
-            self._shared = self._servers[key] if key in self._servers else ServerPlaces()
+            self._shared = self._servers[key] if key in self._servers else ServerSlots()
             self._servers[key] = self._shared
             if self._processes:
                 self._shared.resize(self.runners)
@@ -390,7 +390,7 @@ class CodeModels:
         self.processes: dict[int, CodeProcess] = {}
         self.pools: dict[bytes, CodeWorkerPool] = {}
         """By key of the model version."""
-        self._servers: MutableMapping[str, ServerPlaces] = WeakValueDictionary()
+        self._servers: MutableMapping[str, ServerSlots] = WeakValueDictionary()
 
     @property
     def in_flight(self) -> int:

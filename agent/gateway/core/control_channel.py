@@ -49,7 +49,7 @@ from agent.wire.gateway_control_messages import (
     AuditForward,
     AuditOutcome,
     AuditRecords,
-    AuditRecordsWanted,
+    AuditRecordsRequest,
     AuditRefusal,
     BlobLabel,
     BlobUnreadable,
@@ -68,8 +68,8 @@ from agent.wire.gateway_control_messages import (
     MetricsAsked,
     ModelsUsed,
     MovableModels,
-    RelayDoubted,
     RelayEnded,
+    RelayProbeRequest,
     RelayStarted,
     ReleaseKey,
     RepositoryAnswered,
@@ -82,16 +82,16 @@ from agent.wire.gateway_control_messages import (
     WorkerStuck,
 )
 from agent.wire.gateway_settings import GatewaySettings
-from agent.wire.limit_messages import CoordinatorUnheard, Grants, LimitsResumed, ReportsWanted
+from agent.wire.limit_messages import CoordinatorUnreachable, Grants, LimitsResumed, ReportsRequest
 from agent.wire.membership_records import Address
 from agent.wire.placement_messages import DemandCounted, HostFound, NoHostFound
 from agent.wire.usage_records import (
     REPORT_S_MAX,
     UsageCounted,
+    UsageCountsRequest,
     UsageReportAsked,
     UsageReportMade,
-    UsageShutOut,
-    UsageWanted,
+    UsageSiteRevoked,
 )
 from agent.wire.worker_messages import LivenessCheck, Pong
 
@@ -192,7 +192,7 @@ class ControlChannel:
     def doubt(self, relay: SiteId) -> None:
         """Have a member probed now."""
         with contextlib.suppress(Busy, Unreachable):
-            self._channel.post(FROM_GATEWAY.pack(RelayDoubted(relay)))
+            self._channel.post(FROM_GATEWAY.pack(RelayProbeRequest(relay)))
 
     async def dial(self, target: Target, _: Address) -> Dialed:
         """Have the site's dialer connect to a member; see ``connection_pool.Dial``."""
@@ -246,7 +246,7 @@ class ControlChannel:
                         self._is_journal_used = False
                     elif self._journal is not None:
                         self._journal.chained(message.journaled)
-                case AuditRecordsWanted():
+                case AuditRecordsRequest():
                     with contextlib.suppress(Busy):  # the reader then goes on after its timeout
                         self._report_records()
                         self._channel.post(FROM_GATEWAY.pack(message))
@@ -261,9 +261,9 @@ class ControlChannel:
                     assert self.on_relay is not None, "set before the first message"
                     near, far = _sockets(descriptors)
                     self.on_relay(message, near, far)
-                case UsageShutOut():
+                case UsageSiteRevoked():
                     state.usage.is_shut_out = message.is_shut_out
-                case UsageWanted():
+                case UsageCountsRequest():
                     state.usage.is_closed |= message.closes
                     self._report_usage(message.call)
                 case KeyClaimed() | RepositoryAnswered() | UsageReportMade():
@@ -273,7 +273,7 @@ class ControlChannel:
                     await asyncio.sleep(0)  # ``receive`` does not wait while frames are buffered
                 case Applications():
                     await self._take_tokens(message)
-                case Grants() | ReportsWanted() | LimitsResumed() | CoordinatorUnheard():
+                case Grants() | ReportsRequest() | LimitsResumed() | CoordinatorUnreachable():
                     state.application_limits.receive(message)
                 case HostFound() | NoHostFound():
                     state.demand.note_verdict(message, monotonic_s())

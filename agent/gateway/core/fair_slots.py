@@ -29,7 +29,7 @@ def add_count(counts: dict[Key, int], key: Key, more: int) -> None:
         counts[key] = count
 
 
-class FairPlaces(Generic[Place]):
+class FairSlots(Generic[Place]):
     """The free places, and the requests that wait for one."""
 
     def __init__(self, places: Iterable[Place] = (), flow_max: Callable[[int], int] = flow_requests_max) -> None:
@@ -162,7 +162,7 @@ class FairPlaces(Generic[Place]):
                 waiter.set_result(self._free.popleft())
 
 
-class ServerPlaces(FairPlaces[None]):
+class ServerSlots(FairSlots[None]):
     """The places at the servers of an upstream. They are all alike, and their number follows the healthy servers."""
 
     def resize(self, total: int) -> None:
@@ -173,7 +173,7 @@ class ServerPlaces(FairPlaces[None]):
             self._assign()
 
     def give_back(self, turn: QueueTurn, place: None, *, is_removed: bool = False, used_us: int | None = None) -> None:
-        """As ``FairPlaces.give_back``."""
+        """As ``FairSlots.give_back``."""
         is_removed |= sum(self._held.values()) > self._total
         super().give_back(turn, place, is_removed=is_removed, used_us=used_us)
 

@@ -9,7 +9,7 @@ from agent.foundation.errors import Busy
 from agent.logic.routing.text_length import TextOutline
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel
-from agent.wire.limit_messages import CoordinatorUnheard, Grants, LimitReports, LimitsResumed, ReportsWanted
+from agent.wire.limit_messages import CoordinatorUnreachable, Grants, LimitReports, LimitsResumed, ReportsRequest
 
 
 class Permit(Protocol):
@@ -101,7 +101,7 @@ class LimitStage(Generic[P]):
     def charge(self, application: str, tokens: int) -> None:
         """Tokens have become known after their request's end."""
 
-    def receive(self, message: Grants | ReportsWanted | LimitsResumed | CoordinatorUnheard) -> None:
+    def receive(self, message: Grants | ReportsRequest | LimitsResumed | CoordinatorUnreachable) -> None:
         """Handle a message of the control process."""
 
     def flush(self) -> bool:

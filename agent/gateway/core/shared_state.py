@@ -47,10 +47,10 @@ from agent.wire.gateway_control_messages import (
     GOSSIPED_LOAD_SITES_MAX,
     KNOWN_MAX,
     KnownModel,
+    LastTextRequest,
     LocalModel,
-    PeerKnown,
+    PeerHealth,
     RemoteSite,
-    TextAsked,
     ViewChange,
 )
 from agent.wire.gateway_settings import GatewayLimits
@@ -80,7 +80,7 @@ class SiteState:
         self.hedges = new_hedge_budget()
         self.held = Counter[Awaited]()
         self.under_way: Mapping[SiteId, int] = {}
-        """These four as in ``routing.decisions.routing_context.Situation``, which this class provides."""
+        """These four as in ``routing.decisions.routing_context.RoutingContext``, which this class provides."""
         self.waiting_requests: set[WaitingRequest] = set()
         """Those that could get a further attempt. They decide again when a site is suspected."""
         self.held_requests: set[WaitingRequest] = set()
@@ -115,7 +115,7 @@ class SiteState:
         self._quiet_worker: WorkerLink | None = None
         """The worker whose run was last allowed to use the idle cores."""
         self.code = CodeModels(self._new_admission)
-        self.texts: dict[bytes, TextAsked] = {}
+        self.texts: dict[bytes, LastTextRequest] = {}
         """The last request to each language model, for ``atoll route explain``."""
         self.refusals = Refusals()
         self.spans: RequestSpans | None = None
@@ -221,11 +221,11 @@ class SiteState:
         """Return a model that this site is to serve; None for others."""
         return self.router.view.local.get(key)
 
-    def peers_known(self, now_s: float) -> tuple[PeerKnown, ...]:
+    def peers_known(self, now_s: float) -> tuple[PeerHealth, ...]:
         """Return the sites that failed requests or health checks of this one."""
         found = {peer.site: peer for peer in self.site_latency.peers_known(now_s)}
         for site, obstacle in islice(self.checks.findings().items(), KNOWN_MAX):
-            peer = found.pop(site, PeerKnown(site, "closed", 0.0))
+            peer = found.pop(site, PeerHealth(site, "closed", 0.0))
             found[site] = replace(peer, obstacle=obstacle[:1000])
         return tuple(found.values())[-KNOWN_MAX:]
 

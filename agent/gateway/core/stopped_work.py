@@ -19,7 +19,7 @@ UNWINDING_S: Final = 0.05
 """Attempts in other tasks end a few turns of the loop after their request."""
 
 
-class Spent(NamedTuple):
+class SpentUsage(NamedTuple):
     """Tokens and compute time."""
 
     ran: RunStats = NOT_RUN
@@ -33,7 +33,7 @@ class Spent(NamedTuple):
         return ran.prompt_tokens + ran.cached_tokens + ran.answer_tokens, ran.compute_us, self.is_partial
 
 
-UNKNOWN: Final = Spent(is_partial=True)
+UNKNOWN: Final = SpentUsage(is_partial=True)
 
 
 class StoppedAttempt(Struct):
@@ -44,12 +44,14 @@ class StoppedAttempt(Struct):
     model: str
     site: str
     stopped_s: float
-    ask: Callable[[], Awaitable[Spent]]
+    ask: Callable[[], Awaitable[SpentUsage]]
     called_model: str = ""
     """Set for a call by the code of ``model``. Only its tokens are added to its caller's, and not its time."""
 
 
-async def wait_for_run(end: "asyncio.Future[RunStats] | None", known: RunStats, called: CalledTokens | None) -> Spent:
+async def wait_for_run(
+    end: "asyncio.Future[RunStats] | None", known: RunStats, called: CalledTokens | None
+) -> SpentUsage:
     """Return what a run has used. ``end``: None if no worker has it; ``known``: from its latest answer."""
     ran = known
     is_partial = False
@@ -59,14 +61,14 @@ async def wait_for_run(end: "asyncio.Future[RunStats] | None", known: RunStats, 
         if end.done():
             ran = end.result()
     is_partial |= bool(ran.server) and not ran.answer_tokens  # a model server tells nothing of an unfinished answer
-    return Spent(ran if called is None else called.add_to(ran), is_partial)
+    return SpentUsage(ran if called is None else called.add_to(ran), is_partial)
 
 
-async def add_up(attempts: Iterable[StoppedAttempt]) -> Spent:
+async def add_up(attempts: Iterable[StoppedAttempt]) -> SpentUsage:
     """Return the sum of a request's parts and calls. Of several attempts at one, only the furthest counts."""
     asked = list(attempts)
     answers = await asyncio.gather(*(attempt.ask() for attempt in asked))
-    furthest: dict[str, Spent] = {}
+    furthest: dict[str, SpentUsage] = {}
     called: dict[str, tuple[CalledModel, ...]] = {}
     for attempt, spent in zip(asked, answers, strict=True):
         if spent.size >= furthest.get(attempt.request_id, spent).size:
@@ -85,4 +87,4 @@ async def add_up(attempts: Iterable[StoppedAttempt]) -> Spent:
         compute_us=sum(spent.ran.compute_us for name, spent in furthest.items() if name not in calls),
         called=add_calls(entry for entries in called.values() for entry in entries),
     )
-    return Spent(total, any(spent.is_partial for spent in furthest.values()))
+    return SpentUsage(total, any(spent.is_partial for spent in furthest.values()))

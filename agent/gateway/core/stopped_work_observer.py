@@ -7,7 +7,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
 from agent.gateway.core.peer_calls import PeerClient
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.core.stopped_work import UNKNOWN, Spent
+from agent.gateway.core.stopped_work import UNKNOWN, SpentUsage
 from agent.logic.serving.fair_queue import QueueTurn
 
 
@@ -30,7 +30,7 @@ class StoppedWorkObserver:
     def keep(self, sender: SiteId, tenant: str, request_id: str, outcome: RequestOutcome) -> None:
         """The site that has forwarded a request has not waited for its end, and may ask ``hand_over``."""
 
-    async def hand_over(self, sender: SiteId, tenant: str, request_id: str) -> Spent:
+    async def hand_over(self, sender: SiteId, tenant: str, request_id: str) -> SpentUsage:
         """Return what was done for a request of that site."""
         return UNKNOWN
 

@@ -21,7 +21,7 @@ from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Malformed, Unreachable
 from agent.foundation.read_only_dataclass import read_only
-from agent.gateway.core.fair_slots import FairPlaces
+from agent.gateway.core.fair_slots import FairSlots
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
 from agent.logic.routing.decisions.routing_context import extended_deadline
 from agent.logic.serving.error_responses import OK, TooLarge, deadline_exceeded
@@ -128,7 +128,7 @@ class WorkerLink:
         self._memory = IdleSlotMemory(slots, self._is_used)
         self._grace_s = grace_s
         self._loop = asyncio.get_running_loop()
-        self._places = FairPlaces(range(slots.slots))
+        self._places = FairSlots(range(slots.slots))
         self._calls: dict[int, _Call] = {}
         self._number = 0
         self._timer: asyncio.TimerHandle | None = None

@@ -80,7 +80,7 @@ class ForwardDeclined(Declined):
         """The response is a model server's own word that it is overloaded, which its client should get unchanged."""
 
 
-class GoneThere(NotFound):
+class VersionGone(NotFound):
     """The site that was asked for a version's metadata does not have it any more."""
 
 
@@ -88,7 +88,7 @@ class SilentSite(DeadlineExceeded):
     """The site that was asked for a version's metadata has not answered in time, but another one still could."""
 
 
-class _AuditGate:
+class _AuditBarrier:
     """Keeps a request here until its audit entry is on disk, and notes when it leaves."""
 
     def __init__(self, audited: Audited | None, on_open: Callable[[float], None], *, may_be_relayed: bool) -> None:
@@ -293,7 +293,7 @@ class Forwarding:
         expectation = expected(candidate, own)
         # The time for a text depends on what the model writes, and says little about the site.
         is_text = candidate.wait_us is not None
-        gate = _AuditGate(audited, partial(site_latency.sent, site), may_be_relayed=remote.may_be_relayed)
+        gate = _AuditBarrier(audited, partial(site_latency.sent, site), may_be_relayed=remote.may_be_relayed)
         self._under_way[site, key] = own + 1
         run_times = self._state.router.run_times.get(key)
         long_end = None if run_times is None else run_times.sent(candidate, monotonic_s())

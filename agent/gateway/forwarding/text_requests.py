@@ -6,7 +6,7 @@ from typing import NamedTuple
 from agent.drivers.system.feature_registry import load_part
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.shared_state import SiteState
-from agent.logic.routing.text_length import Beginning, TextLength, outline
+from agent.logic.routing.text_length import PromptPrefix, TextLength, outline
 from agent.logic.serving.request import header_length
 
 
@@ -14,7 +14,7 @@ class Text(NamedTuple):
     """A request to a language model."""
 
     length: TextLength
-    beginnings: list[Beginning]
+    beginnings: list[PromptPrefix]
     """Of its prompt."""
 
 

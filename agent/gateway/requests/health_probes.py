@@ -27,7 +27,7 @@ TRIALS_MAX: Final = 16
 _Run = Callable[[InferenceRequest], Awaitable[None]]
 
 
-class HealthTrials:
+class HealthProbes:
     """Sends the copies that ``serving.outlier_detection`` asks for."""
 
     def __init__(self, state: SiteState, forwarding: Forwarding, run_here: _Run) -> None:

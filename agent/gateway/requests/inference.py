@@ -18,7 +18,7 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.stopped_work_observer import StoppedWorkObserver
 from agent.gateway.forwarding.forwarding import Forwarding
 from agent.gateway.forwarding.text_requests import TextRouting
-from agent.gateway.requests.health_probes import HealthTrials
+from agent.gateway.requests.health_probes import HealthProbes
 from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.gateway.requests.local_runs import LocalRuns
 from agent.gateway.requests.request_tap import RequestTap
@@ -49,7 +49,7 @@ class InferenceHandler:
         self.recorder = RequestRecorder(state, control, lambda copy: self.runs.run_copy(copy), self.late_usage)  # noqa: PLW0108 - made next
         self.runs: LocalRuns = LocalRuns(state, self.recorder, self.tap)
         self.forwarding = Forwarding(state, peers, self.recorder)
-        self._trials = HealthTrials(state, self.forwarding, self.runs.run_copy)
+        self._trials = HealthProbes(state, self.forwarding, self.runs.run_copy)
 
     def answer(self, request: InferenceRequest, outcome: RequestOutcome) -> Awaitable[InferenceResponse]:
         """Return the one response of this site or another.

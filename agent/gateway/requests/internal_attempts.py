@@ -9,14 +9,14 @@ from agent.gateway.core.peer_calls import PeerResponse
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import Forwarding, SilentSite
 from agent.gateway.requests.attempt_loop import AttemptLoop
-from agent.logic.routing.decisions.attempt_log import Attempt, AttemptLog, Errand, LookUp, Verdict
+from agent.logic.routing.decisions.attempt_log import Attempt, AttemptLog, InternalCallPlan, LookUp, Verdict
 
 
 class MetadataLookup(AttemptLoop):
     """Gets a model's metadata from a site that serves it."""
 
     def __init__(self, state: SiteState, request: InferenceRequest, forwarding: Forwarding) -> None:
-        super().__init__(state, request, AttemptLog(errand=Errand.LOOKUP))
+        super().__init__(state, request, AttemptLog(errand=InternalCallPlan.LOOKUP))
         self._forwarding = forwarding
 
     async def perform(self, attempt: Attempt) -> PeerResponse:
@@ -38,7 +38,7 @@ class LoadingCall(AttemptLoop):
         self, state: SiteState, request: InferenceRequest, call: Callable[[], Awaitable[InferenceResponse]]
     ) -> None:
         """``call`` routes the request anew, and returns its response."""
-        super().__init__(state, request, AttemptLog(errand=Errand.LOADING_CALL))
+        super().__init__(state, request, AttemptLog(errand=InternalCallPlan.LOADING_CALL))
         self._call = call
 
     async def perform(self, _attempt: Attempt) -> InferenceResponse:

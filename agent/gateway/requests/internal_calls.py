@@ -24,7 +24,7 @@ from agent.gateway.requests.call_routing import routing_of_call
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_attempts import try_versions
-from agent.gateway.requests.named_inputs import NamedQuestions
+from agent.gateway.requests.named_inputs import NamedInputs
 from agent.logic.routing.policy_residency_labels import RequestOrigin
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.error_responses import (
@@ -62,7 +62,7 @@ class InternalCallServer:
 
     def __init__(self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata) -> None:
         self._state, self._inference, self._metadata = state, inference, server_metadata
-        self._named = NamedQuestions(state, inference, server_metadata)
+        self._named = NamedInputs(state, inference, server_metadata)
         self._stand_in_until: dict[str, float] = {}
         """By the name of the model."""
 

@@ -14,7 +14,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.long_responses import in_turns
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.forwarding.forwarding import METADATA_TIMEOUT_S, Forwarding, GoneThere
+from agent.gateway.forwarding.forwarding import METADATA_TIMEOUT_S, Forwarding, VersionGone
 from agent.gateway.requests.internal_attempts import MetadataLookup
 from agent.gateway.requests.model_attempts import try_versions
 from agent.logic.routing.decisions.replicas import is_ready
@@ -155,7 +155,7 @@ class ServerMetadata:
         request = InferenceRequest(request_id, routing, None, b"", deadline)
         answer = await MetadataLookup(self._state, request, self._forwarding).run()
         if answer.status == HTTPStatus.NOT_FOUND:
-            raise GoneThere(error_message(answer.body))
+            raise VersionGone(error_message(answer.body))
         if answer.status != OK:
             raise error_of(answer.status, error_message(answer.body))
         return signature_of_metadata(answer.body)

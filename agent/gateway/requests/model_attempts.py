@@ -17,7 +17,7 @@ from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.request_outcomes import Declined, RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.forwarding.forwarding import GoneThere
+from agent.gateway.forwarding.forwarding import VersionGone
 from agent.gateway.requests.attempt_loop import AttemptLoop
 from agent.logic.routing.decisions.attempt_log import (
     Attempt,
@@ -147,7 +147,7 @@ class ModelAttempts(AttemptLoop):
             _log.error("the fallback %s has failed", model.routing.model.name, exc_info=result)
         if isinstance(result, Declined):
             return Verdict.GONE if result.response.status == HTTPStatus.NOT_FOUND else Verdict.DECLINED
-        return Verdict.GONE if isinstance(result, GoneThere) else Verdict.FAILED
+        return Verdict.GONE if isinstance(result, VersionGone) else Verdict.FAILED
 
     def stopping(self, attempt: Attempt) -> None:
         """A model that loses after it was overdue has timed out."""

@@ -16,7 +16,7 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
-from agent.gateway.requests.named_inputs import NamedQuestions
+from agent.gateway.requests.named_inputs import NamedInputs
 from agent.logic.serving.error_responses import CLIENT_ERROR, OK, KeyReused
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.named.column_requests import ColumnRequest, read_column_request
@@ -36,7 +36,7 @@ class NamedColumns:
         self._state = state
         self._inference = inference
         self._metadata = server_metadata
-        self._questions = NamedQuestions(state, inference, server_metadata)
+        self._questions = NamedInputs(state, inference, server_metadata)
 
     async def answer(
         self, asked: InferenceRequest, outcome: RequestOutcome, on_piece: OnPiece | None = None

@@ -13,7 +13,7 @@ from agent.logic.routing.shown_reasons import is_unrestricted, show_reason
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.error_responses import OK
 from agent.logic.serving.form_data import FormField
-from agent.logic.serving.named.input_conversion import Message, Question
+from agent.logic.serving.named.input_conversion import Message, NamedInput
 from agent.logic.serving.named.model_names import load_version
 from agent.logic.serving.plain_input_conversion import form_request
 from agent.logic.serving.plain_output_conversion import Converted, plain_response
@@ -32,14 +32,14 @@ def _with_compute_time(response: InferenceResponse, compute_us: int) -> Inferenc
     return replace(response, ran=work)
 
 
-class NamedQuestions:
+class NamedInputs:
     """Converts questions for the models of any site."""
 
     def __init__(self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata) -> None:
         self._state, self._inference, self._metadata = state, inference, server_metadata
 
     async def answer(
-        self, question: Question, asked: InferenceRequest, outcome: RequestOutcome, body: bytes, content_type: str
+        self, question: NamedInput, asked: InferenceRequest, outcome: RequestOutcome, body: bytes, content_type: str
     ) -> tuple[InferenceResponse, Converted | None]:
         """Return the model's last response, and the answer; None if that response is an error.
 
@@ -80,7 +80,7 @@ class NamedQuestions:
             return _with_compute_time(answered, compute_us), end.value
 
     async def _ask_code(
-        self, question: Question, asked: InferenceRequest, outcome: RequestOutcome, fields: list[FormField]
+        self, question: NamedInput, asked: InferenceRequest, outcome: RequestOutcome, fields: list[FormField]
     ) -> tuple[InferenceResponse, bytes]:
         routing = self._routing(question, asked)
         signature = await self._metadata.tensors(routing, asked.id)
@@ -92,7 +92,7 @@ class NamedQuestions:
             return answered, b""
         return answered, plain_response(answered.body, answered.json_bytes, signature).body
 
-    def _routing(self, question: Question, asked: InferenceRequest) -> RoutingRequest:
+    def _routing(self, question: NamedInput, asked: InferenceRequest) -> RoutingRequest:
         """Route to the version with the code, under the labels and policies of the request."""
         name, version = asked.model.name, load_version(asked.model.version)
         known = next((model for model in self._state.view.versions(name) if model.version == version), None)

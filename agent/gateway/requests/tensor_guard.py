@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
-from agent.drivers.system.tensor_meaning_files import TensorMemory, locate_memory, read_memory, write_memory
+from agent.drivers.system.tensor_meaning_files import StoredTensorMeaning, locate_memory, read_memory, write_memory
 from agent.foundation.errors import AtollError, Corruption, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece
 from agent.gateway.core.shared_state import SiteState
@@ -101,7 +101,7 @@ class TensorGuard:
         stored = await asyncio.to_thread(_recall, path)
         before = stored
         if confirmed_ms > stored.confirmed_ms or 0 < confirmed_ms == model.tensors_confirmed_ms:
-            before = TensorMemory()
+            before = StoredTensorMeaning()
         change = meaning.find_change(before.facts)
         if before.is_damaged:
             change = "this site's record of what they meant is damaged"
@@ -119,23 +119,23 @@ class TensorGuard:
                 " adapted, its answers are wrong. serving.refuse_changed_tensors = true refuses such tensors",
                 named,
             )
-            before = TensorMemory()
+            before = StoredTensorMeaning()
         facts: Fingerprint = {**before.facts, **meaning.fingerprint()}
         if len(facts) > FACTS_MAX:
             facts = meaning.fingerprint()
-        memory = TensorMemory(confirmed_ms, facts)
+        memory = StoredTensorMeaning(confirmed_ms, facts)
         if memory != stored:
             await asyncio.to_thread(_remember, path, memory)
 
 
-def _recall(path: Path) -> TensorMemory:
+def _recall(path: Path) -> StoredTensorMeaning:
     try:
-        return read_memory(path) or TensorMemory()
+        return read_memory(path) or StoredTensorMeaning()
     except Corruption:
-        return TensorMemory(is_damaged=True)
+        return StoredTensorMeaning(is_damaged=True)
 
 
-def _remember(path: Path, memory: TensorMemory) -> None:
+def _remember(path: Path, memory: StoredTensorMeaning) -> None:
     try:
         write_memory(path, memory)
     except OSError as error:  # a full disk must not stop right answers

@@ -17,7 +17,7 @@ from aiohttp.typedefs import Handler, Middleware
 from agent.drivers.network.connection_pool import close_refused
 from agent.drivers.network.request_heartbeat import send_heartbeats
 from agent.drivers.network.tls import Verify
-from agent.drivers.network.tls_handshake_limits import WAITING_MAX, HandshakeGate, MemberAddresses
+from agent.drivers.network.tls_handshake_limits import WAITING_MAX, HandshakeLimiter, MemberAddresses
 from agent.drivers.system.open_files import fit_open_files
 from agent.foundation.ids import SiteId
 from agent.gateway.core.peer_calls import Callers
@@ -42,34 +42,34 @@ FLUSH_S = 1.0
 class Port:
     """A listening port, plain or over TLS."""
 
-    def __init__(self, listening: asyncio.Server | HandshakeGate) -> None:
+    def __init__(self, listening: asyncio.Server | HandshakeLimiter) -> None:
         """Take the result of ``listen``."""
         self._listening = listening
 
     @property
     def port(self) -> int:
         """The port that is bound."""
-        if isinstance(self._listening, HandshakeGate):
+        if isinstance(self._listening, HandshakeLimiter):
             return self._listening.port
         return int(self._listening.sockets[0].getsockname()[1])
 
     async def start(self) -> None:
         """Accept connections, if ``listen`` has left that for later."""
-        if isinstance(self._listening, HandshakeGate):
+        if isinstance(self._listening, HandshakeLimiter):
             self._listening.start()
         else:
             await self._listening.start_serving()
 
     def leave_connections(self) -> None:
         """Accept no more connections; another process has the socket, too."""
-        if isinstance(self._listening, HandshakeGate):
+        if isinstance(self._listening, HandshakeLimiter):
             self._listening.leave_connections()
         else:
             self._listening.close()
 
     async def close(self) -> None:
         """Stop accepting connections, and end unfinished handshakes."""
-        if isinstance(self._listening, HandshakeGate):
+        if isinstance(self._listening, HandshakeLimiter):
             await self._listening.close()
         else:
             self._listening.close()
@@ -79,7 +79,7 @@ class Listener(Port):
     """A listening port and the web application behind it."""
 
     def __init__(
-        self, runner: web.ServerRunner, listening: asyncio.Server | HandshakeGate, connections: ConnectionLimits
+        self, runner: web.ServerRunner, listening: asyncio.Server | HandshakeLimiter, connections: ConnectionLimits
     ) -> None:
         """Use ``open_listener`` or ``open_members_listener``."""
         super().__init__(listening)
@@ -94,13 +94,13 @@ class Listener(Port):
 
     def close_relayed(self) -> None:
         """Abort the connections that other sites have made through a relay."""
-        assert isinstance(self._listening, HandshakeGate), "the listener for members"
+        assert isinstance(self._listening, HandshakeLimiter), "the listener for members"
         assert self._runner.server is not None, "set up when the port was opened"
         self._listening.close_relayed(self._runner.server.connections)
 
     def adopt(self, connection: socket.socket, message: Adopt) -> None:
         """Serve another site's connection that has not come to this port."""
-        assert isinstance(self._listening, HandshakeGate), "the listener for members"
+        assert isinstance(self._listening, HandshakeLimiter), "the listener for members"
         self._listening.adopt(connection, message.relay, is_member=message.is_member)
 
     async def close(self) -> None:
@@ -108,7 +108,7 @@ class Listener(Port):
         await super().close()
         await self._connections.flush(FLUSH_S)
         await self._runner.cleanup()
-        if not isinstance(self._listening, HandshakeGate):
+        if not isinstance(self._listening, HandshakeLimiter):
             await self._listening.wait_closed()
 
 
@@ -119,15 +119,15 @@ async def listen(
     context: ssl.SSLContext | None,
     listening: socket.socket | None,
     waiting_max: int = 0,
-) -> asyncio.Server | HandshakeGate:
+) -> asyncio.Server | HandshakeLimiter:
     """Open a port for applications; ``accept`` makes each connection's protocol.
 
-    ``waiting_max`` is as for ``HandshakeGate``, the rest as for ``open_listener``.
+    ``waiting_max`` is as for ``HandshakeLimiter``, the rest as for ``open_listener``.
     """
     loop = asyncio.get_running_loop()
     if context is not None:
         address = (await loop.getaddrinfo(host, port))[0][4]
-        gate = HandshakeGate(accept, context, is_for_all=True, waiting_max=waiting_max)
+        gate = HandshakeLimiter(accept, context, is_for_all=True, waiting_max=waiting_max)
         gate.open(str(address[0]), port, listening)
         return gate
     if listening is None:
@@ -187,7 +187,7 @@ async def open_members_listener(
     """
     members_only = _members_only(callers, lambda protocol: gate.relay_of(protocol))  # noqa: PLW0108 - made next
     runner, accept, connections = await _build_application(routes, members_only, shutdown, *on_response)
-    gate = HandshakeGate(accept, context, member_addresses)
+    gate = HandshakeLimiter(accept, context, member_addresses)
     try:
         if host:
             gate.open(host, port)

@@ -66,7 +66,7 @@ from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_choice import ModelChoice, fallback_headers
 from agent.gateway.requests.model_repository import PUSH, Repository, read_parameters, read_ready_only
 from agent.gateway.requests.named_columns import NamedColumns
-from agent.gateway.requests.named_inputs import NamedQuestions
+from agent.gateway.requests.named_inputs import NamedInputs
 from agent.gateway.rest.answer_streams import EVENTS, FRAMES, REPORTING_FRAMES, AnswerStream, Encoding, events
 from agent.gateway.rest.hugging_face_forms import Translation, load_forms
 from agent.gateway.rest.model_openapi import model_document
@@ -179,7 +179,7 @@ class Endpoints:
         self._inference = inference
         self._bodies = bodies
         self._server_metadata = server_metadata
-        self._named = NamedQuestions(state, inference, server_metadata)
+        self._named = NamedInputs(state, inference, server_metadata)
         self.columns = NamedColumns(state, inference, server_metadata)
         self.models = ModelChoice(state, inference.recorder, server_metadata)
         self._repository = repository

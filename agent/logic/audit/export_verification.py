@@ -23,7 +23,7 @@ from agent.logic.audit.witnesses import check_receipt
 from agent.logic.identity.certificates import Identity, cluster_id, read_passport
 from agent.wire.answers.audit import RelayedRow
 from agent.wire.audit_witness_messages import Receipt
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import unpack
 
 FORMAT = "atoll-audit 1"
@@ -161,7 +161,7 @@ def read_rows(lines: Iterator[str]) -> Iterator[dict[str, Scalar]]:
 
 def _identity(packed: bytes, root: bytes) -> Identity:
     """Return the owner of a passport, which may have expired or been revoked since it signed."""
-    return read_passport(unpack(Passport, packed), root)
+    return read_passport(unpack(CertificateChain, packed), root)
 
 
 def _object(line: str, number: int) -> dict[str, Any]:

@@ -85,7 +85,7 @@ class AuditEntry:
 
 
 @read_only
-class Sealed:
+class SignedEntry:
     """An entry as it is stored, with the site's signature of its hash."""
 
     body: Annotated[bytes, AtMost(ENTRY_BYTES_MAX)]
@@ -126,7 +126,7 @@ class AuditChain:
         head = Head(entry.sequence, _hash(body))
         row: dict[str, Scalar] = {
             "sequence": head.sequence,
-            "entry": pack(Sealed(body, self._signer.sign(head.hash))),
+            "entry": pack(SignedEntry(body, self._signer.sign(head.hash))),
             "hash": head.hash,
         }
         writes: tuple[Write, ...] = (Put("audit", row),)
@@ -237,7 +237,7 @@ def _decoded(row: Mapping[str, Scalar]) -> tuple[AuditEntry, bytes, bytes]:
     """Return the entry, its hash and its signature."""
     number = row.get("sequence")
     try:
-        sealed = unpack(Sealed, _bytes(row, "entry"), ENTRY_BYTES_MAX * 2)
+        sealed = unpack(SignedEntry, _bytes(row, "entry"), ENTRY_BYTES_MAX * 2)
         entry = unpack(AuditEntry, sealed.body, ENTRY_BYTES_MAX)
     except Malformed as error:
         raise Corruption(f"audit entry {number!r} does not decode", why=str(error)) from None

@@ -21,7 +21,7 @@ from agent.foundation.errors import Malformed, Refused
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.foundation.signer_interface import Signer
-from agent.wire.audit_witness_messages import AuditHead, Receipt, Testimony
+from agent.wire.audit_witness_messages import AuditHead, Receipt, SignedAuditHead
 from agent.wire.limits import MEMBERS_MAX
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -39,15 +39,15 @@ def signed_part(head: AuditHead) -> bytes:
     return b"atoll-audit-head" + pack(head)
 
 
-def seen_part(testimony: Testimony, witness: SiteId, seen_ms: int) -> bytes:
+def seen_part(testimony: SignedAuditHead, witness: SiteId, seen_ms: int) -> bytes:
     """Return the bytes that a receipt's signature covers."""
     return b"atoll-audit-seen" + witness + seen_ms.to_bytes(8, "big") + pack(testimony)
 
 
-def sign_head(me: SiteId, sequence: int, digest: bytes, at_ms: int, signer: Signer) -> Testimony:
+def sign_head(me: SiteId, sequence: int, digest: bytes, at_ms: int, signer: Signer) -> SignedAuditHead:
     """Sign the head of this site's log."""
     head = AuditHead(me, sequence, digest, at_ms)
-    return Testimony(head, signer.sign(signed_part(head)))
+    return SignedAuditHead(head, signer.sign(signed_part(head)))
 
 
 def check_receipt(receipt: Receipt, signer: Signer) -> None:
@@ -74,8 +74,8 @@ class Alarm(Struct):
     """Two testimonies of a site that contradict each other."""
 
     text: str
-    former: Testimony
-    latter: Testimony
+    former: SignedAuditHead
+    latter: SignedAuditHead
 
 
 class Witness:
@@ -91,14 +91,14 @@ class Witness:
             site = known.testimony.head.site
             self._known[site] = known
             if contradiction:
-                latter = unpack(Testimony, contradiction)
+                latter = unpack(SignedAuditHead, contradiction)
                 self.alarms[site] = Alarm(_describe(known.testimony, latter), known.testimony, latter)
 
     def of(self, site: SiteId) -> Receipt | None:
         """Return the last receipt for a site's log."""
         return self._known.get(site)
 
-    def take(self, sender: SiteId, testimony: Testimony, seen_ms: int) -> tuple[Receipt, list[Put]]:
+    def take(self, sender: SiteId, testimony: SignedAuditHead, seen_ms: int) -> tuple[Receipt, list[Put]]:
         """Accept a testimony; commit the returned rows before the receipt is sent.
 
         Raises:
@@ -149,7 +149,7 @@ class Witness:
         )
 
 
-def _contradict(former: Testimony, latter: Testimony) -> bool:
+def _contradict(former: SignedAuditHead, latter: SignedAuditHead) -> bool:
     before, after = former.head, latter.head
     if after.sequence == before.sequence:
         return after.hash != before.hash
@@ -157,7 +157,7 @@ def _contradict(former: Testimony, latter: Testimony) -> bool:
     return after.sequence < before.sequence and after.at_ms > before.at_ms
 
 
-def _describe(former: Testimony, latter: Testimony) -> str:
+def _describe(former: SignedAuditHead, latter: SignedAuditHead) -> str:
     before, after = former.head, latter.head
     if after.sequence == before.sequence:
         return f"entry {after.sequence} of its audit log was one entry before and is another now"

@@ -46,7 +46,7 @@ def place_of(claims: Claims) -> SiteProperties:
     return SiteProperties(claims.name, claims.region, claims.tier, claims.jurisdiction, claims.aliases)
 
 
-class Abilities(Struct):
+class SiteResources(Struct):
     """This machine's resources for models."""
 
     accelerators: int = 0
@@ -122,7 +122,7 @@ def placements(
     catalog: ModelCatalog,
     me: PlacementCandidate,
     rivals: Rivals = lambda *_: (),
-    abilities: Abilities = Abilities(),  # noqa: B008 - immutable
+    abilities: SiteResources = SiteResources(),  # noqa: B008 - immutable
     groups: Sequence[Group] = (),
     *,
     name: str | None = None,
@@ -164,7 +164,11 @@ def as_set(names: tuple[str, ...]) -> Collection[str]:
 
 
 def why_not_here(
-    deployment: Deployment, model: ModelVersion, place: SiteProperties, abilities: Abilities, groups: Sequence[Group]
+    deployment: Deployment,
+    model: ModelVersion,
+    place: SiteProperties,
+    abilities: SiteResources,
+    groups: Sequence[Group],
 ) -> str:
     """Return why this site may not have a copy; empty if it may."""
     return (
@@ -180,7 +184,7 @@ def _evaluate(
     me: PlacementCandidate,
     rivals: Rivals,
     copies: Copies,
-    abilities: Abilities,
+    abilities: SiteResources,
     groups: Sequence[Group],
 ) -> Placement:
     model = catalog.model(deployment.model, deployment.version)
@@ -244,12 +248,12 @@ def chosen_among(
     return holders(deployment.model, deployment.replicas, candidates)
 
 
-def _lacking(deployment: Deployment, model: ModelVersion, abilities: Abilities) -> str:
+def _lacking(deployment: Deployment, model: ModelVersion, abilities: SiteResources) -> str:
     """Return which required resource this machine lacks; empty if none."""
     return lacking_software(model, abilities) or _lacking_hardware(deployment, abilities)
 
 
-def lacking_software(model: ModelVersion, abilities: Abilities) -> str:
+def lacking_software(model: ModelVersion, abilities: SiteResources) -> str:
     """Return which server or package the model needs and this site lacks; empty if none."""
     if model.kind.needs_upstream and model.upstream_name not in abilities.upstreams:
         return f"this site has no [upstreams.{model.upstream_name}]"
@@ -258,7 +262,7 @@ def lacking_software(model: ModelVersion, abilities: Abilities) -> str:
     return lacking_packages(model, abilities)
 
 
-def lacking_packages(model: ModelVersion, abilities: Abilities) -> str:
+def lacking_packages(model: ModelVersion, abilities: SiteResources) -> str:
     """Return which packages the model needs and this site lacks, and how to get them; empty if none."""
     needed = model.packages
     if not (missing := {name: advice for name, advice in abilities.missing_packages if name in needed}):
@@ -266,7 +270,7 @@ def lacking_packages(model: ModelVersion, abilities: Abilities) -> str:
     return "; ".join(dict.fromkeys((f"{LACKS_PACKAGES} {', '.join(missing)}", *missing.values())))
 
 
-def _lacking_hardware(deployment: Deployment, abilities: Abilities) -> str:
+def _lacking_hardware(deployment: Deployment, abilities: SiteResources) -> str:
     if deployment.accelerator and not abilities.accelerators:
         return f"it asks for a {deployment.accelerator}, and this site has none"
     if deployment.memory_bytes_min > abilities.memory_bytes:

@@ -54,7 +54,7 @@ from agent.logic.catalog.rollout_conditions import (
 )
 from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation, Observer
 from agent.wire.catalog_documents import Deployment, Rollout
-from agent.wire.membership_records import Comparison, Condition, Gate, RolloutProgress, Stage
+from agent.wire.membership_records import Comparison, Condition, FailedCheck, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
 
 TABLE = "rollouts"
@@ -81,12 +81,12 @@ GONE_ON = (Stage.PASSED, Stage.ENDED)
 _DURABLE_STAGES = (*GONE_BACK, *_BEGUN)
 """Stages that survive a restart; others start again."""
 _GATE_REASONS = {
-    Gate.NONE: "it went back",
-    Gate.REFUSED: "it cannot be served, or fails its smoke test or hold-out test",
-    Gate.CRASH: "it crashed the model worker",
-    Gate.ERRORS: "too many requests failed",
-    Gate.LATENCY: "it is too slow",
-    Gate.INVALID: "the requests do not fit it",
+    FailedCheck.NONE: "it went back",
+    FailedCheck.REFUSED: "it cannot be served, or fails its smoke test or hold-out test",
+    FailedCheck.CRASH: "it crashed the model worker",
+    FailedCheck.ERRORS: "too many requests failed",
+    FailedCheck.LATENCY: "it is too slow",
+    FailedCheck.INVALID: "the requests do not fit it",
 }
 
 
@@ -147,7 +147,7 @@ class RolloutState(Struct):
     """The durable state: the stage, and the failed gate with the reason."""
 
     stage: Stage = Stage.WAITING
-    gate: Gate = Gate.NONE
+    gate: FailedCheck = FailedCheck.NONE
     reason: str = ""
     counts: RequestCounts = field(default=NO_COUNTS, compare=False)
     """The counters at the moment when the version failed here."""
@@ -505,7 +505,7 @@ class SiteRollout:
                 failure = f"{peer.name} has heard that it failed elsewhere"
         return failure
 
-    def _failed_at(self, name: str, gate: Gate) -> str:
+    def _failed_at(self, name: str, gate: FailedCheck) -> str:
         return f"at {name} {_GATE_REASONS[gate]}"
 
     def _next_after_start(
@@ -513,9 +513,9 @@ class SiteRollout:
     ) -> RolloutState:
         """Update a site that is trying or has passed."""
         gate, reason = self._gate(terms, here)
-        if gate is not Gate.NONE:
+        if gate is not FailedCheck.NONE:
             failed = Stage.ALONE if has_ended_at_most(peers.values()) else Stage.FAILED
-            if gate is Gate.INVALID:  # these requests have proved to be the version's errors, not the callers'
+            if gate is FailedCheck.INVALID:  # these requests have proved to be the version's errors, not the callers'
                 self.counts = RequestCounts(
                     self.counts.all, self.counts.errors + self.counts.invalid, self.counts.times
                 )
@@ -538,11 +538,11 @@ class SiteRollout:
         if answered < terms.requests_min:
             self.why_waiting = self.why_held = f"wave 1 has served {answered} requests of {terms.requests_min}"
 
-    def _blame(self, terms: Rollout, gate: Gate, here: LocalVersion) -> Condition:
+    def _blame(self, terms: Rollout, gate: FailedCheck, here: LocalVersion) -> Condition:
         """Return the condition that has failed, where the gate alone does not tell."""
-        if gate is Gate.LATENCY:
+        if gate is FailedCheck.LATENCY:
             return Condition.LATENCY if 0 < terms.p99_ms_max < self.counts.p99_ms else Condition.LATENCY_RATIO
-        return here.tested if gate is Gate.REFUSED else NO_CONDITIONS
+        return here.tested if gate is FailedCheck.REFUSED else NO_CONDITIONS
 
     def _next_while_trying(
         self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float
@@ -639,15 +639,15 @@ class SiteRollout:
         trials = (peers[site].trial for site in mine if site != self.me)
         return answered + sum(trial.requests for trial in trials if trial) < terms.requests_min
 
-    def _gate(self, terms: Rollout, here: LocalVersion) -> tuple[Gate, str]:
+    def _gate(self, terms: Rollout, here: LocalVersion) -> tuple[FailedCheck, str]:
         if here.state == "refused":
-            return Gate.REFUSED, here.reason
+            return FailedCheck.REFUSED, here.reason
         if here.state == "crashed":
-            return Gate.CRASH, here.reason
+            return FailedCheck.CRASH, here.reason
         if not self._judges_requests:
-            return Gate.NONE, ""
+            return FailedCheck.NONE, ""
         gate, reason = evaluate_gates(terms, self.counts, here.former)
-        if gate is Gate.NONE and self.observer.observed_s >= terms.observe_s and not self.MAY_END_AGENT:
+        if gate is FailedCheck.NONE and self.observer.observed_s >= terms.observe_s and not self.MAY_END_AGENT:
             return evaluate_at_end(terms, self.counts)
         return gate, reason
 

@@ -8,7 +8,7 @@ many more than for the previous version: then the new one probably expects other
 
 from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import Rollout
-from agent.wire.membership_records import Gate
+from agent.wire.membership_records import FailedCheck
 
 ERRORS_OF_MIN = 20
 INVALID_MORE_MAX = 0.2
@@ -110,8 +110,8 @@ class Meter:
         self._seen = counts
 
 
-def evaluate_gates(terms: Rollout, tried: RequestCounts, former: RequestCounts) -> tuple[Gate, str]:
-    """Return the first failed gate with the reason; ``Gate.NONE`` if all pass.
+def evaluate_gates(terms: Rollout, tried: RequestCounts, former: RequestCounts) -> tuple[FailedCheck, str]:
+    """Return the first failed gate with the reason; ``FailedCheck.NONE`` if all pass.
 
     Args:
         terms: the gates.
@@ -119,7 +119,7 @@ def evaluate_gates(terms: Rollout, tried: RequestCounts, former: RequestCounts) 
         former: counters of the previous version.
     """
     if tried.errors > terms.error_rate_max * max(tried.requests, ERRORS_OF_MIN):
-        return Gate.ERRORS, (
+        return FailedCheck.ERRORS, (
             f"{tried.errors} of {tried.requests} requests failed; {terms.error_rate_max:.2%} are allowed"
         )
     if tried.missed > max(INVALID_MORE_MAX, terms.error_rate_max) * max(tried.all, tried.asked, ERRORS_OF_MIN):
@@ -127,37 +127,37 @@ def evaluate_gates(terms: Rollout, tried: RequestCounts, former: RequestCounts) 
     if former.all >= ERRORS_OF_MIN:
         share = former.invalid / former.all
         if tried.invalid > (share + INVALID_MORE_MAX) * max(tried.all, ERRORS_OF_MIN):
-            return Gate.INVALID, (
+            return FailedCheck.INVALID, (
                 f"{tried.invalid} of {tried.all} requests do not fit it (status 400); of the "
                 f"previous version {share:.2%} did not"
             )
     p99_ms = tried.p99_ms
     if terms.p99_ms_max and p99_ms > terms.p99_ms_max:
-        return Gate.LATENCY, f"p99 is {p99_ms:.1f} ms; {terms.p99_ms_max:g} ms are allowed"
+        return FailedCheck.LATENCY, f"p99 is {p99_ms:.1f} ms; {terms.p99_ms_max:g} ms are allowed"
     former_ms = former.p99_ms
     if terms.p99_ratio_max and former_ms and p99_ms > terms.p99_ratio_max * former_ms:
-        return Gate.LATENCY, (
+        return FailedCheck.LATENCY, (
             f"p99 is {p99_ms:.1f} ms, of the previous version {former_ms:.1f} ms; "
             f"{terms.p99_ratio_max:g} times that is allowed"
         )
-    return Gate.NONE, ""
+    return FailedCheck.NONE, ""
 
 
-def evaluate_at_end(terms: Rollout, tried: RequestCounts) -> tuple[Gate, str]:
+def evaluate_at_end(terms: Rollout, tried: RequestCounts) -> tuple[FailedCheck, str]:
     """As ``evaluate_gates``, for what only a whole observation can show."""
     if tried.requests > tried.errors or tried.errors + tried.missed < MISSED_MIN or not tried.missed:
-        return Gate.NONE, ""
-    return _blame_missed(tried) if terms.error_rate_max < 1 else (Gate.NONE, "")
+        return FailedCheck.NONE, ""
+    return _blame_missed(tried) if terms.error_rate_max < 1 else (FailedCheck.NONE, "")
 
 
-def _blame_missed(tried: RequestCounts) -> tuple[Gate, str]:
+def _blame_missed(tried: RequestCounts) -> tuple[FailedCheck, str]:
     if tried.invalid >= tried.missed:
         return (
-            Gate.INVALID,
+            FailedCheck.INVALID,
             f"{tried.missed} of {tried.all} requests do not fit it (status 400), unlike the previous version",
         )
     return (
-        Gate.ERRORS,
+        FailedCheck.ERRORS,
         f"{tried.missed} requests got a refusal, null or no response in time, and the previous version served them",
     )
 

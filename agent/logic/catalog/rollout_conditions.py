@@ -10,7 +10,7 @@ from dataclasses import replace
 from agent.foundation.check_result import CheckResult
 from agent.logic.catalog.rollout_checks import ERRORS_OF_MIN, P99_OF_MIN, RequestCounts
 from agent.wire.catalog_documents import ERROR_RATE_MAX, Rollout
-from agent.wire.membership_records import Condition, Gate, RolloutProgress, Stage
+from agent.wire.membership_records import Condition, FailedCheck, RolloutProgress, Stage
 
 NO_CONDITIONS = Condition(0)
 KEYS = {
@@ -92,9 +92,9 @@ def find_failed(terms: Rollout, trial: RolloutProgress) -> Condition:
     """Return the condition that has failed at a site; none if the version crashed or did not load."""
     if trial.stage not in _FAILED_HERE:
         return NO_CONDITIONS
-    if trial.gate in (Gate.ERRORS, Gate.INVALID):
+    if trial.gate in (FailedCheck.ERRORS, FailedCheck.INVALID):
         return Condition.ERRORS
-    if trial.gate is Gate.LATENCY and not trial.measured:  # it does not say which of the limits
+    if trial.gate is FailedCheck.LATENCY and not trial.measured:  # it does not say which of the limits
         return find_checked(terms) & (Condition.LATENCY | Condition.LATENCY_RATIO)
     return Condition(trial.measured)
 

@@ -37,7 +37,7 @@ REGION_COMMITTEE_MAX = 3
 """A region is one failure domain, however many sites it has: a larger committee would not survive more failures."""
 
 
-class Seat(Struct):
+class CommitteeCandidate(Struct):
     """A site that may hold registers; region and tier are from its certificate."""
 
     site: SiteId
@@ -50,7 +50,7 @@ class Seat(Struct):
     """Its release knows neither standbys nor committees that change their size."""
 
 
-def choose_committee(job: JobId, seats: Sequence[Seat], size_max: int = 5) -> tuple[SiteId, ...]:
+def choose_committee(job: JobId, seats: Sequence[CommitteeCandidate], size_max: int = 5) -> tuple[SiteId, ...]:
     """Five, three or one of ``seats``; the same for every caller with the same seats in any order.
 
     Args:
@@ -76,7 +76,7 @@ def choose_committee(job: JobId, seats: Sequence[Seat], size_max: int = 5) -> tu
     return tuple(seat.site for seat in ranked[: sizes[0] if sizes else 1])
 
 
-def choose_regions(job: JobId, wanted: Sequence[str], seats: Sequence[Seat]) -> tuple[Region, ...]:
+def choose_regions(job: JobId, wanted: Sequence[str], seats: Sequence[CommitteeCandidate]) -> tuple[Region, ...]:
     """The regions of a job, each with the committee that holds its register.
 
     Args:
@@ -87,7 +87,7 @@ def choose_regions(job: JobId, wanted: Sequence[str], seats: Sequence[Seat]) -> 
     Raises:
         UsageError: a region has no such site, ``*`` matches none, or there are more regions than a job may have.
     """
-    by_name: dict[str, list[Seat]] = defaultdict(list)
+    by_name: dict[str, list[CommitteeCandidate]] = defaultdict(list)
     for seat in seats:
         by_name[seat.region].append(seat)
     names = set(wanted) - {EVERY_REGION}
@@ -109,7 +109,9 @@ def choose_regions(job: JobId, wanted: Sequence[str], seats: Sequence[Seat]) -> 
     return tuple(Region(name, choose_committee(job, by_name[name], REGION_COMMITTEE_MAX)) for name in sorted(names))
 
 
-def choose_substitute(job: JobId, kept: Sequence[Seat], seats: Sequence[Seat]) -> SiteId | None:
+def choose_substitute(
+    job: JobId, kept: Sequence[CommitteeCandidate], seats: Sequence[CommitteeCandidate]
+) -> SiteId | None:
     """The best of ``seats`` to join ``kept``: if possible unmetered, not hidden, from another region, and steady."""
     regions = [seat.region for seat in kept]
     ranked = sorted(
@@ -119,7 +121,12 @@ def choose_substitute(job: JobId, kept: Sequence[Seat], seats: Sequence[Seat]) -
 
 
 def next_committee(
-    job: JobId, members: tuple[SiteId, ...], seats: Sequence[Seat], *, may_resize: bool, is_recovered: bool = False
+    job: JobId,
+    members: tuple[SiteId, ...],
+    seats: Sequence[CommitteeCandidate],
+    *,
+    may_resize: bool,
+    is_recovered: bool = False,
 ) -> tuple[SiteId, ...]:
     """The committee after one step towards what a new job would get: larger, smaller, or with one member replaced.
 
@@ -149,7 +156,9 @@ def next_committee(
     return tuple(substitute if site in replaceable[:1] else site for site in members)
 
 
-def _grown_committee(job: JobId, kept: Sequence[Seat], free: dict[SiteId, Seat], size: int) -> tuple[SiteId, ...]:
+def _grown_committee(
+    job: JobId, kept: Sequence[CommitteeCandidate], free: dict[SiteId, CommitteeCandidate], size: int
+) -> tuple[SiteId, ...]:
     """Add sites, which are taken out of ``free``, until the committee has ``size`` members or none is left."""
     grown = list(kept)
     while len(grown) < size and (site := choose_substitute(job, grown, list(free.values()))):
@@ -158,7 +167,7 @@ def _grown_committee(job: JobId, kept: Sequence[Seat], free: dict[SiteId, Seat],
 
 
 def _worse_members(
-    members: Sequence[SiteId], kept: Sequence[Seat], substitute: Seat, *, is_recovered: bool
+    members: Sequence[SiteId], kept: Sequence[CommitteeCandidate], substitute: CommitteeCandidate, *, is_recovered: bool
 ) -> list[SiteId]:
     """Return the members that should give way to ``substitute``, although they are not lost."""
     if substitute.is_metered:
@@ -169,7 +178,9 @@ def _worse_members(
     return [seat.site for seat in kept if seat.is_metered and seat.is_hidden >= substitute.is_hidden]
 
 
-def choose_standbys(job: JobId, seats: Sequence[Seat], alive: Container[SiteId]) -> list[Seat]:
+def choose_standbys(
+    job: JobId, seats: Sequence[CommitteeCandidate], alive: Container[SiteId]
+) -> list[CommitteeCandidate]:
     """The living ``seats`` that copy the state of a committee of one; a single metered one if all are metered."""
     unmetered = [seat for seat in seats if not seat.is_metered]
     living = [seat for seat in unmetered or seats if seat.site in alive]
@@ -177,22 +188,22 @@ def choose_standbys(job: JobId, seats: Sequence[Seat], alive: Container[SiteId])
     return living[: STANDBYS if unmetered else 1]
 
 
-def _preference(job: JobId, seat: Seat) -> tuple[int, bytes]:
+def _preference(job: JobId, seat: CommitteeCandidate) -> tuple[int, bytes]:
     steadiness = STEADINESS.get(seat.tier, len(STEADINESS))
     return steadiness, sha256(b"atoll seat\0" + job.encode() + b"\0" + seat.site).digest()
 
 
-def _spread(job: JobId, seats: Sequence[Seat]) -> list[Seat]:
+def _spread(job: JobId, seats: Sequence[CommitteeCandidate]) -> list[CommitteeCandidate]:
     """All seats, ordered so that every prefix is spread evenly over as many regions as possible."""
     taken: dict[str, int] = defaultdict(int)
-    rounds: list[tuple[int, tuple[int, bytes], Seat]] = []
+    rounds: list[tuple[int, tuple[int, bytes], CommitteeCandidate]] = []
     for seat in sorted(seats, key=lambda candidate: _preference(job, candidate)):
         rounds.append((taken[seat.region], _preference(job, seat), seat))
         taken[seat.region] += 1
     return [seat for *_, seat in sorted(rounds, key=lambda entry: entry[:2])]
 
 
-def _largest_domain(seats: Sequence[Seat]) -> int:
+def _largest_domain(seats: Sequence[CommitteeCandidate]) -> int:
     held: dict[str, int] = defaultdict(int)
     for seat in seats:
         held[seat.region] += 1

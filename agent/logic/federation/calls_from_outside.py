@@ -6,19 +6,19 @@ from agent.foundation.errors import Malformed
 from agent.logic.federation.state.job_register_transitions import Evaluation, decode, encode_value
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import (
-    Buried,
     Call,
     CohortReport,
-    CohortWanted,
+    CohortRequest,
     Declined,
     Done,
+    JobProgressReply,
+    JobProgressRequest,
+    JobTombstone,
     Notice,
     NoticeReply,
     Read,
     ReadReply,
     Reply,
-    Standing,
-    StandingWanted,
 )
 
 WITHHELD = "withheld outside the job's residency; see atoll job show at a site within it"
@@ -29,7 +29,7 @@ def is_answered(call: Call) -> bool:
     """Whether such a site may make this call. It may not propose: it would write back a value without metrics."""
     if isinstance(call, Notice):
         return call.evaluate is None and not call.count_for
-    return isinstance(call, Read | StandingWanted | CohortWanted)
+    return isinstance(call, Read | JobProgressRequest | CohortRequest)
 
 
 def without_figures(job: Job, reply: Reply) -> Reply:
@@ -38,7 +38,7 @@ def without_figures(job: Job, reply: Reply) -> Reply:
         match reply:
             case ReadReply(value=value, end=end, committed=committed):
                 reply = replace(reply, value=_value(value), end=_value(end), committed=_value(committed), copy=None)
-            case Standing():
+            case JobProgressReply():
                 reply = replace(reply, committed=_value(reply.committed))
             case NoticeReply(participates, reason):
                 reply = NoticeReply(
@@ -46,7 +46,7 @@ def without_figures(job: Job, reply: Reply) -> Reply:
                 )
             case CohortReport() if job.repeat and reply.waiting_for:  # it counts the new rows
                 reply = replace(reply, waiting_for=f"rows or sites (details are {WITHHELD})")
-            case CohortReport() | Done() | Declined() | Buried():
+            case CohortReport() | Done() | Declined() | JobTombstone():
                 pass
             case _:
                 reply = REFUSAL

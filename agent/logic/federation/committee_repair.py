@@ -51,7 +51,7 @@ class MemberReplacement(Struct):
     by: SiteId
 
 
-class Remains(Struct):
+class SurvivingState(Struct):
     """What is left of a register."""
 
     values: Sequence[JobValue]
@@ -220,14 +220,14 @@ class CommitteeChange:
             self.trouble = "no survivor has any state of the job: submit the job again"
             return
         seen = max((answer.accepted.number for answer in answers if answer.accepted), default=0)
-        self.recover_from(Remains(values, seen), members, now)
+        self.recover_from(SurvivingState(values, seen), members, now)
 
-    def recover_from(self, remains: Remains, members: tuple[SiteId, ...], now: float) -> None:
+    def recover_from(self, remains: SurvivingState, members: tuple[SiteId, ...], now: float) -> None:
         """Set the register up at ``members`` from the newest value whose blobs can be fetched."""
         self._nowhere.clear()  # a site that has them may be back
         self._recover_from(remains, members, now)
 
-    def _recover_from(self, remains: Remains, members: tuple[SiteId, ...], now: float) -> None:
+    def _recover_from(self, remains: SurvivingState, members: tuple[SiteId, ...], now: float) -> None:
         if self._is_over:
             return
         values = remains.values

@@ -15,15 +15,15 @@ from functools import partial
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.election.committee_selection import Seat, choose_committee
+from agent.logic.election.committee_selection import CommitteeCandidate, choose_committee
 from agent.logic.election.unique_ballots import PROPOSER_BYTES, quorum_of
-from agent.logic.federation.committee_repair import READ_TIMEOUT_S, CommitteeChange, Remains
+from agent.logic.federation.committee_repair import READ_TIMEOUT_S, CommitteeChange, SurvivingState
 from agent.logic.federation.end_announcement import end_in
 from agent.logic.federation.standby import Standby
 from agent.logic.federation.state.effect_queue import JobEnv, seats_of
 from agent.logic.federation.state.job_register import Register
 from agent.logic.federation.state.job_register_transitions import ENDED, JobValue, decode, encode_value, unbegun
-from agent.wire.mesh_calls import Accept, Ballot, Buried, Declined, Read, ReadReply, Reply, StandingWanted
+from agent.wire.mesh_calls import Accept, Ballot, Declined, JobProgressRequest, JobTombstone, Read, ReadReply, Reply
 
 SETTLE_S = 10.0
 """Time to hear of sites that have joined since the backup, and of an old machine that still runs."""
@@ -155,7 +155,7 @@ class Succession:
             self._outbox.ask(site, read, READ_TIMEOUT_S, partial(self._read_ended, lost, site))
         self._answered(lost, self._me, self.answer(self._me, lost, self._register.remembered()), now)
 
-    def _is_candidate(self, lost: SiteId, seats: list[Seat]) -> bool:
+    def _is_candidate(self, lost: SiteId, seats: list[CommitteeCandidate]) -> bool:
         state = self._standby.state
         alive = self._context.alive()
         if state.lost == lost and state.successor is not None and not self._context.is_gone(state.successor):
@@ -173,13 +173,13 @@ class Succession:
             self._answered(lost, site, standing, at)
 
         if isinstance(reply, Declined):
-            self._outbox.ask(site, StandingWanted(self._job.id), READ_TIMEOUT_S, told)
+            self._outbox.ask(site, JobProgressRequest(self._job.id), READ_TIMEOUT_S, told)
         else:
             self._answered(lost, site, reply, now)
 
     def _answered(self, lost: SiteId, site: SiteId, reply: Reply | None, now: float) -> None:
         self._asking.discard(site)
-        if isinstance(reply, Buried):
+        if isinstance(reply, JobTombstone):
             self._register.hear(site, reply, now, is_answer=True)
         elif reply is not None:
             self._answers[site] = reply if isinstance(reply, ReadReply) else ReadReply(None, None)
@@ -238,7 +238,7 @@ class Succession:
 
     def _collect_remains(
         self, newest: JobValue, values: list[JobValue], absent: set[SiteId], *, is_ordered: bool, has_heard_all: bool
-    ) -> Remains:
+    ) -> SurvivingState:
         """Return the values from which the job may go on, with the highest ballot and the sites that have copies."""
         copies = {site: copy for site, reply in self._answers.items() if (copy := decode(reply.copy))}
         holders = sorted(copies, key=lambda site: copies[site].progress, reverse=True)
@@ -249,7 +249,7 @@ class Succession:
         elif not absent and not copies:
             usable.append(unbegun(self._job, self._me))
         ballot = max((reply.accepted.number for reply in self._answers.values() if reply.accepted), default=0)
-        return Remains(usable, ballot, holders)
+        return SurvivingState(usable, ballot, holders)
 
     def _names(self, sites: set[SiteId]) -> str:
         names = sorted(map(self._context.name, sites))

@@ -17,7 +17,7 @@ from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.job_register_transitions import ENDED, JobValue, decode
-from agent.wire.mesh_calls import Done, Notice, Reply, Standing, StandingWanted
+from agent.wire.mesh_calls import Done, JobProgressReply, JobProgressRequest, Notice, Reply
 
 RANDOM_SITES = 2
 SKIPPED_MAX = 8
@@ -26,13 +26,13 @@ CALL_TIMEOUT_S = 5.0
 
 
 def end_in(reply: Reply | None) -> JobValue | None:
-    """The job's last value, if this reply to ``StandingWanted`` says that the job has finished or failed.
+    """The job's last value, if this reply to ``JobProgressRequest`` says that the job has finished or failed.
 
     A restored site declines to read the register, because a read counts as a vote, and it never rejoins a job that
-    is over. It still answers ``StandingWanted``, and an end that it has read stays true whatever it has forgotten.
+    is over. It still answers ``JobProgressRequest``, and an end that it has read stays true whatever it has forgotten.
     """
     with contextlib.suppress(Malformed):  # written by a newer version
-        if isinstance(reply, Standing) and (value := decode(reply.committed)) and value.state in ENDED:
+        if isinstance(reply, JobProgressReply) and (value := decode(reply.committed)) and value.state in ENDED:
             return value
     return None
 
@@ -76,9 +76,9 @@ class EndAnnouncement:
 
         def answered(reply: Reply | None, _now: float) -> None:
             with contextlib.suppress(Malformed):  # written by a newer version
-                if isinstance(reply, Standing) and (value := decode(reply.committed)) is not None:
+                if isinstance(reply, JobProgressReply) and (value := decode(reply.committed)) is not None:
                     then(value)
                     return
             self.ask_how_far([site for site in members if site != member], then)
 
-        self._outbox.ask(member, StandingWanted(self._job.id), CALL_TIMEOUT_S, answered)
+        self._outbox.ask(member, JobProgressRequest(self._job.id), CALL_TIMEOUT_S, answered)

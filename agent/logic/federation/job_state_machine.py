@@ -110,7 +110,7 @@ from agent.logic.federation.time_left import TimeLeft
 from agent.wire import mesh_calls
 from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import pack
-from agent.wire.secure_sum_messages import MaskWanted, SharesWanted, SignatureWanted
+from agent.wire.secure_sum_messages import MaskRequest, SharesRequest, SignatureRequest
 
 if TYPE_CHECKING:
     from agent.logic.federation.rounds.aggregator import Aggregator
@@ -614,7 +614,7 @@ class JobMachine:
 
         # A site outside the residency has the value without its metrics, and this site would keep it so for good.
         if self._context.may_hold(self.job, site) or not self._context.may_hold(self.job, self._me):
-            self._outbox.ask(site, mesh_calls.StandingWanted(self.job.id), self.register.timeout_s(), answered)
+            self._outbox.ask(site, mesh_calls.JobProgressRequest(self.job.id), self.register.timeout_s(), answered)
 
     def _adopt(self, value: JobValue, now: float) -> None:
         """Go on from the committed ``value``, unless a later one is known already."""
@@ -764,7 +764,7 @@ class JobMachine:
         """Whether the job is over here, and nothing is missing or under way any more."""
         return self.is_over and self._has_tidied and self.wake_at() == NEVER
 
-    def _on_tombstone(self, buried: mesh_calls.Buried, now: float) -> None:
+    def _on_tombstone(self, buried: mesh_calls.JobTombstone, now: float) -> None:
         """End the job as a tombstone says; rounds that are not known here are lost."""
         if self.is_over:
             return
@@ -928,11 +928,11 @@ class JobMachine:
             return None
         return max(0.0, now - self._vacant_since)
 
-    def standing(self, now: float) -> mesh_calls.Standing:
+    def standing(self, now: float) -> mesh_calls.JobProgressReply:
         """How far the job is, and what keeps this site from electing an aggregator."""
         claims = self._claims
         declined = Counter(claims.nominations.declined.values())
-        return mesh_calls.Standing(
+        return mesh_calls.JobProgressReply(
             None if self.value is None else encode_value(self.value),
             self.vacant_s(now),
             self.register.barred_because,
@@ -985,7 +985,7 @@ class JobMachine:
                 reply = self._told_of_end(sender, now)
             case mesh_calls.Notice() if message.count_for:
                 self._count_rows(call, sender, message.count_for, now)
-            case mesh_calls.StandingWanted():
+            case mesh_calls.JobProgressRequest():
                 reply = self.standing(now)
             case mesh_calls.Notice():
                 self._noticed(call, sender, message, now)
@@ -995,14 +995,14 @@ class JobMachine:
                 reply = self._asked_to_take_over(sender, message, now)
             case mesh_calls.Nominate():
                 reply = self._nominated(sender, now)
-            case mesh_calls.CohortWanted() if self.aggregation is not None:
+            case mesh_calls.CohortRequest() if self.aggregation is not None:
                 reply = self.aggregation.report()
             case mesh_calls.Withdraw() if self.aggregation and self.aggregation.epoch == message.epoch:
                 self.aggregation.withdrawn(sender, message, now)
                 reply = mesh_calls.Done()
             case mesh_calls.Volunteer() if self.aggregation is not None:
                 reply = self.aggregation.volunteered(sender, now)
-            case mesh_calls.CohortWanted() | mesh_calls.Withdraw() | mesh_calls.Volunteer():
+            case mesh_calls.CohortRequest() | mesh_calls.Withdraw() | mesh_calls.Volunteer():
                 reply = mesh_calls.Declined(NOT_THE_AGGREGATOR)
             case mesh_calls.Keep() if self.is_over:  # its aggregator has not heard of the end
                 reply = mesh_calls.Declined(ENDED_HERE)
@@ -1010,11 +1010,11 @@ class JobMachine:
                 self._blob_pins.keep(call, sender, message)
             case mesh_calls.Watch():
                 reply = self._watched(call, message, now)
-            case mesh_calls.LetFetch():
+            case mesh_calls.AllowFetch():
                 reply = self._let_fetch(sender, message)
             case mesh_calls.SumRange():
                 self.range_worker.called(call, sender, message, now)
-            case MaskWanted() | SignatureWanted() | SharesWanted():
+            case MaskRequest() | SignatureRequest() | SharesRequest():
                 self.sums.called(sender, message, lambda reply, _: self._outbox.emit(SendReply(call, reply)), now)
             case _:
                 reply = mesh_calls.Declined("not a call about a job")
@@ -1054,7 +1054,7 @@ class JobMachine:
             self.participant.trouble, self.participant.trouble_summary = event.text, event.reason
         self._evaluator.row_counter.report_count(event, now)
 
-    def _let_fetch(self, sender: SiteId, message: mesh_calls.LetFetch) -> mesh_calls.Reply:
+    def _let_fetch(self, sender: SiteId, message: mesh_calls.AllowFetch) -> mesh_calls.Reply:
         if self.value is None or self.value.aggregator != sender:
             return mesh_calls.Declined("not the aggregator, as far as is known here")
         if isinstance(self.participant, Participant):

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from agent.foundation.frozen_struct import Struct
-from agent.logic.hardware.machine_type_profiles import ThermalPart
+from agent.logic.hardware.machine_type_profiles import ThermalSection
 
 TRAINING: Final = 2
 """From this step on the site does not train."""
@@ -95,7 +95,7 @@ class Throttling(Struct):
 class Throttle:
     """Combines the limits of temperature and power: the higher step counts."""
 
-    def __init__(self, thermal: ThermalPart | None, budget_w: float) -> None:
+    def __init__(self, thermal: ThermalSection | None, budget_w: float) -> None:
         """``budget_w``: watts that the machine may draw; 0 = any."""
         self._heat = self._power = None
         self._heat_words = _RELATIVE_HEAT if thermal and thermal.is_relative else _HEAT
@@ -129,7 +129,7 @@ class Throttle:
 class GpuHeat:
     """Finds the step of each of several GPUs. Models leave a hot one, so the site need not give up their requests."""
 
-    def __init__(self, thermal: ThermalPart, gpus: Collection[str], training: Collection[str]) -> None:
+    def __init__(self, thermal: ThermalSection, gpus: Collection[str], training: Collection[str]) -> None:
         """``training``: the GPUs that train, which cannot move."""
         limits = (thermal.warn_c, thermal.throttle_c, thermal.stop_c)
         self._steps = {gpu: StepLimits(limits, thermal.hysteresis_c) for gpu in gpus}

@@ -28,7 +28,7 @@ Texts = Annotated[tuple[str, ...], LengthLimit(64)]
 Celsius = Annotated[float, Between(-40.0, 200.0)]
 
 
-class MatchPart(Struct):
+class MatchSection(Struct):
     """``[match]``: all given conditions must hold. One element of a list is enough, except for ``cpu_flags``.
 
     Texts are shell patterns (``*``, ``?``), compared without case.
@@ -52,7 +52,7 @@ class MatchPart(Struct):
     """No machine matches: only the setting ``hardware.profile`` selects the profile."""
 
 
-class InferencePart(Struct):
+class InferenceSection(Struct):
     """``[inference]``: what to run models with."""
 
     providers: Annotated[tuple[str, ...], LengthLimit(8), Each(_PROVIDER)] = ("CPUExecutionProvider",)
@@ -71,7 +71,7 @@ class TrainingProfile(Struct):
     """0 = half of the usable cores, at least one: serving goes on beside it."""
 
 
-class ThermalPart(Struct):
+class ThermalSection(Struct):
     """``[thermal]``: temperatures from which on the site gives up work (``agent.logic.hardware.load_shedding``)."""
 
     zones: Texts
@@ -91,7 +91,7 @@ class ThermalPart(Struct):
     """
 
 
-class BaselinePart(Struct):
+class BaselineSection(Struct):
     """``[baseline.<name>]``: the version of a piece of firmware or software that is expected."""
 
     fact: str
@@ -109,11 +109,11 @@ class Profile(Struct):
     title: str
     capacity: Annotated[float, Between(0.0, 1e6)] = 0.0
     """Relative strength, in cores of a server CPU; 0 = the usable cores. With NVIDIA's providers: for each GPU."""
-    match: MatchPart = field(default_factory=MatchPart)
-    inference: InferencePart = field(default_factory=InferencePart)
+    match: MatchSection = field(default_factory=MatchSection)
+    inference: InferenceSection = field(default_factory=InferenceSection)
     training: TrainingProfile = field(default_factory=TrainingProfile)
-    thermal: ThermalPart | None = None
-    baseline: Annotated[Mapping[str, BaselinePart], LengthLimit(32), Keys(_NAME)] = field(
+    thermal: ThermalSection | None = None
+    baseline: Annotated[Mapping[str, BaselineSection], LengthLimit(32), Keys(_NAME)] = field(
         default_factory=lambda: MappingProxyType({})
     )
 
@@ -135,7 +135,7 @@ def _problems_together(profile: Profile) -> Iterator[Problem]:
         yield Problem(("inference", "providers"), "inference.providers is empty; name at least one")
     if match.memory_max_gib and match.memory_max_gib < match.memory_min_gib:
         yield Problem(("match",), "match.memory_max_gib is below match.memory_min_gib")
-    if profile.name != GENERIC and match == MatchPart():
+    if profile.name != GENERIC and match == MatchSection():
         yield Problem(
             ("match",),
             "match is empty; only 'generic' may match every machine. Add a table [match] with what `atoll hw`"

@@ -12,7 +12,7 @@ from fnmatch import fnmatchcase
 from agent.foundation.errors import ConfigError
 from agent.foundation.frozen_struct import Struct
 from agent.logic.hardware.facts import Facts
-from agent.logic.hardware.machine_type_profiles import GENERIC, MatchPart, Profile
+from agent.logic.hardware.machine_type_profiles import GENERIC, MatchSection, Profile
 
 GIB = float(1 << 30)
 
@@ -85,7 +85,7 @@ def recognise(facts: Facts, profiles: Sequence[Profile], wanted: str = "auto") -
     return Recognition(profile, why or "no other profile matches")
 
 
-def _criteria(match: MatchPart, facts: Facts) -> list[Criterion]:
+def _criteria(match: MatchSection, facts: Facts) -> list[Criterion]:
     """Evaluate every condition of ``match``, the most specific first."""
     criteria: list[Criterion] = []
     for key, fact, weight in _PATTERNS:

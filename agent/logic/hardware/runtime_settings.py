@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from agent.foundation.frozen_struct import Struct
 from agent.logic.hardware.baseline_version_comparison import Drift, drift
 from agent.logic.hardware.facts import Facts
-from agent.logic.hardware.machine_type_profiles import Profile, ThermalPart
+from agent.logic.hardware.machine_type_profiles import Profile, ThermalSection
 from agent.logic.hardware.profile_matching import recognise
 from agent.logic.hardware.visible_gpus import visible_gpus
 from agent.wire.answers.status import HardwareSummary, VersionDrift
@@ -49,7 +49,7 @@ class Hardware(Struct):
     CPU."""
     is_training_allowed: bool
     training_threads: int
-    thermal: ThermalPart | None
+    thermal: ThermalSection | None
     """Temperatures from which on the site gives up work."""
     machine: str
     """The maker's name of the model; empty if it is not known."""

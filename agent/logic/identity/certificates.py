@@ -36,14 +36,14 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import ID_BYTES, SiteId, short
 from agent.foundation.randomness import Entropy
 from agent.logic.identity.claims import LIFE_S_MAX, Claims, is_jurisdiction, is_name
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import pack, unpack
 
 CLAIMS_OID = x509.ObjectIdentifier("2.25.147692842153065440875722626454676974132")
 """Arc 2.25 (ITU-T X.667) needs no registration: its number is a UUID."""
 
 CERTIFICATE_BYTES_MAX = 2048
-"""The limit in ``Passport``; a full site certificate has less than 1,100 bytes."""
+"""The limit in ``CertificateChain``; a full site certificate has less than 1,100 bytes."""
 
 ROOT_LIFE = timedelta(days=7300)
 ISSUER_LIFE = timedelta(days=1825)
@@ -258,7 +258,12 @@ def issue_site(issuer: IssuerKey, public_key: Ed25519PublicKey, claims: Claims, 
 
 # --- verifying -----------------------------------------------------------------------------------
 def verify_passport(
-    passport: Passport, root_der: bytes, now: datetime, revoked: Collection[bytes], *, grace: timedelta = timedelta(0)
+    passport: CertificateChain,
+    root_der: bytes,
+    now: datetime,
+    revoked: Collection[bytes],
+    *,
+    grace: timedelta = timedelta(0),
 ) -> Identity:
     """Verify a passport and return whose it is.
 
@@ -317,7 +322,7 @@ def issuer_removed(issuer: bytes) -> str:
     return f"its issuer {short(issuer)} was removed from the cluster"
 
 
-def read_passport(passport: Passport, root_der: bytes) -> Identity:
+def read_passport(passport: CertificateChain, root_der: bytes) -> Identity:
     """Verify the signature chain and the format, but neither validity dates nor revocation.
 
     Raises:

@@ -20,7 +20,7 @@ from agent.logic.identity.certificates import Identity, RootKey, certify_issuer,
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import AddIssuer
 from agent.logic.identity.trust_log_signing import sign_entry
-from agent.wire.membership_records import Counter, Identifier, Passport, Signature
+from agent.wire.membership_records import CertificateChain, Counter, Identifier, Signature
 from agent.wire.messagepack_codec import pack
 
 _DOMAIN = b"atoll issuer request 1\0"
@@ -30,7 +30,7 @@ _DOMAIN = b"atoll issuer request 1\0"
 class IssuerRequest:
     """A site's request to become an issuer with this key."""
 
-    passport: Passport
+    passport: CertificateChain
     issuer_key: Identifier
     """Raw Ed25519 public key; the private half stays at the site."""
     at_ms: Counter
@@ -42,7 +42,7 @@ class IssuerRequest:
 
 
 def make_issuer_request(
-    passport: Passport, site_private: Ed25519PrivateKey, issuer_private: Ed25519PrivateKey, now: datetime
+    passport: CertificateChain, site_private: Ed25519PrivateKey, issuer_private: Ed25519PrivateKey, now: datetime
 ) -> IssuerRequest:
     """Create the request, signed with both keys."""
     raw = issuer_private.public_key().public_bytes_raw()

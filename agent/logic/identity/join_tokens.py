@@ -38,7 +38,17 @@ from agent.foundation.randomness import Entropy
 from agent.logic.identity.certificates import Identity, IssuerKey, cluster_id, issue_site, site_id, verify_passport
 from agent.logic.identity.claims import LIFE_S_MAX, REPLACES_MAX, ROLES_MAX, Claims, Tier, check_place
 from agent.logic.identity.trust_log import TrustLog
-from agent.wire.membership_records import Chain, Der, Identifier, Name, PackedTrustLog, Passport, Port, Signature, Site
+from agent.wire.membership_records import (
+    CertificateChain,
+    Chain,
+    Der,
+    Identifier,
+    Name,
+    PackedTrustLog,
+    Port,
+    Signature,
+    Site,
+)
 from agent.wire.messagepack_codec import AtMost, Length, Range, omitted, pack, unpack
 
 TTL_S_DEFAULT = 3600.0
@@ -407,7 +417,7 @@ def check_member(cluster: bytes, shown: IssuerProof, peer_leaf: bytes, now: date
             why="its root key has another hash",
             mend="check the address in the token; somebody may be intercepting the connection",
         )
-    identity = verify_passport(Passport(shown.chain), shown.root, now, ())
+    identity = verify_passport(CertificateChain(shown.chain), shown.root, now, ())
     if shown.chain[0] != peer_leaf:
         raise Refused(
             "the seed shows a certificate that is not its own",
@@ -455,7 +465,7 @@ def check_credentials(
     log.learn(reply.trust)
     if log.height == 0:
         raise Refused("the issuer sent no trust log", mend="ask it again")
-    identity = verify_passport(Passport(reply.chain), reply.root, now, log.revoked())
+    identity = verify_passport(CertificateChain(reply.chain), reply.root, now, log.revoked())
     if (identity.public_key.public_bytes_raw(), identity.claims.gossip_key) != (site_key, gossip_key):
         raise Refused("the issuer certified another site than asked for", mend="ask it again")
     return identity, log

@@ -22,7 +22,7 @@ from agent.logic.identity.gossip_encryption import SHORT_ID_BYTES
 from agent.logic.identity.replaced_identities import Retirements
 from agent.logic.identity.trust_log import TrustLog
 from agent.wire.limits import MEMBERS_MAX
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.residency_matching import Group
 
 AUTHORITIES_MAX = 64
@@ -31,14 +31,14 @@ AUTHORITIES_MAX = 64
 
 class _KnownSite(Struct):
     identity: Identity
-    passport: Passport
+    passport: CertificateChain
 
 
 class KnownIdentities:
     """Identities of one cluster by site; at most ``MEMBERS_MAX``."""
 
     def __init__(
-        self, root_der: bytes, trust: TrustLog, read: Callable[[Passport, bytes], Identity] = read_passport
+        self, root_der: bytes, trust: TrustLog, read: Callable[[CertificateChain, bytes], Identity] = read_passport
     ) -> None:
         """Start empty.
 
@@ -72,7 +72,7 @@ class KnownIdentities:
         """The sites that keep an issuer's key."""
         return [SiteId(holder.site) for holder in self._trust.holders().values() if holder.site]
 
-    def admit(self, passport: Passport, now: datetime) -> Identity:
+    def admit(self, passport: CertificateChain, now: datetime) -> Identity:
         """Verify a passport and add it; returns the identity that is valid from now on.
 
         Raises:
@@ -98,13 +98,13 @@ class KnownIdentities:
         self._by_leaf[passport.chain[0]] = site
         return identity
 
-    def _interned(self, passport: Passport) -> Passport:
+    def _interned(self, passport: CertificateChain) -> CertificateChain:
         """The same passport, sharing the issuer's certificate with others to save memory."""
         leaf, *authorities = passport.chain
         if len(self._authorities) >= AUTHORITIES_MAX:
             self._authorities.clear()
         shared = (self._authorities.setdefault(der, der) for der in authorities)
-        return Passport((leaf, *shared))
+        return CertificateChain((leaf, *shared))
 
     def get(self, site: SiteId) -> Identity | None:
         """The identity of ``site``; None if unknown, revoked or retired."""
@@ -118,7 +118,7 @@ class KnownIdentities:
         entry = self._entries.get(site)
         return None if entry is None else entry.identity
 
-    def passport(self, site: SiteId) -> Passport | None:
+    def passport(self, site: SiteId) -> CertificateChain | None:
         """The passport of ``site``; None if unknown, revoked or retired."""
         return None if self.get(site) is None else self._entries[site].passport
 
@@ -133,7 +133,7 @@ class KnownIdentities:
             if not entry.identity.is_revoked(revoked):
                 yield entry.identity
 
-    def with_passports(self) -> list[tuple[Identity, Passport]]:
+    def with_passports(self) -> list[tuple[Identity, CertificateChain]]:
         """All identities, even revoked ones, each with its passport."""
         return [(entry.identity, entry.passport) for entry in self._entries.values()]
 
@@ -182,7 +182,7 @@ class KnownIdentities:
         """The known site whose id starts with these 8 bytes (``resolve`` of the ``Sealer``)."""
         return self._by_short_id.get(short_id)
 
-    def _verified_before(self, passport: Passport) -> Identity | None:
+    def _verified_before(self, passport: CertificateChain) -> Identity | None:
         """The identity of a passport that was verified before, to save the signature check."""
         site = self._by_leaf.get(passport.chain[0]) if passport.chain else None
         entry = None if site is None else self._entries[site]

@@ -61,7 +61,7 @@ class ClockMoved(Struct):
     offset_s: float
 
 
-class Wanted(Struct):
+class RenewalRequested(Struct):
     """The operator asks for a renewal now."""
 
 
@@ -80,7 +80,7 @@ class RenewalRefused(Struct):
     issuers: tuple[RenewalAddress, ...] = ()
 
 
-PlanEvent = ClockMoved | Wanted | Granted | RenewalRefused | Woke
+PlanEvent = ClockMoved | RenewalRequested | Granted | RenewalRefused | Woke
 
 
 # --- effects -------------------------------------------------------------------------------------
@@ -189,7 +189,7 @@ class RenewalPlan:
             case ClockMoved(offset_s):
                 self._offset_s = offset_s
                 return []
-            case Wanted():
+            case RenewalRequested():
                 return self._begin(now) if self._queue is None else []
             case Granted(identity):
                 return self._granted(identity, now)

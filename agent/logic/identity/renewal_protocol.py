@@ -35,7 +35,7 @@ from agent.logic.identity.claims import Claims
 from agent.logic.identity.trust_log import TrustLog
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.limits import TRUST_ENTRY_BYTES_MAX
-from agent.wire.membership_records import Chain, Counter, Endpoint, Identifier, Passport, Signature, Site
+from agent.wire.membership_records import CertificateChain, Chain, Counter, Endpoint, Identifier, Signature, Site
 from agent.wire.mesh_calls import TrustHeads
 from agent.wire.messagepack_codec import AtMost, omitted, pack
 
@@ -57,7 +57,7 @@ class RenewalRequest(Struct):
 
     issuer: Site
     """The site that is asked; any other refuses."""
-    passport: Passport
+    passport: CertificateChain
     gossip_public_key: Identifier
     """Raw X25519: the same as before, or a new one."""
     at_ms: Counter
@@ -93,7 +93,7 @@ class RenewalReply(Struct):
 
 def make_renewal(
     issuer: SiteId,
-    passport: Passport,
+    passport: CertificateChain,
     site_private: Ed25519PrivateKey,
     gossip_private: X25519PrivateKey,
     now: datetime,
@@ -194,7 +194,7 @@ def check_renewed(former: Identity, chain: tuple[bytes, ...], log: TrustLog, now
             the site itself did.
         Malformed: not certificates of this protocol.
     """
-    identity = verify_passport(Passport(chain), log.root, now, log.revoked())
+    identity = verify_passport(CertificateChain(chain), log.root, now, log.revoked())
     if (identity.site, identity.claims.gossip_key) != (former.site, former.claims.gossip_key):
         raise Refused("the issuer certified another key than asked for")
     dates, present = ((compared.not_before, compared.not_after) for compared in (identity, former))

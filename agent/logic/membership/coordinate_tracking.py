@@ -10,7 +10,7 @@ sent.
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.logic.membership.coordinates import Coordinate, Position
-from agent.logic.membership.events import RecordChanged, RememberPlace, SwimEffect
+from agent.logic.membership.events import RecordChanged, RememberCoordinate, SwimEffect
 from agent.logic.membership.member import Peer
 from agent.logic.membership.own_record import OwnRecord
 from agent.logic.membership.settings import Settings
@@ -88,7 +88,7 @@ class CoordinateTracker:
         if is_first or (now >= self._remember_at and self._has_moved(self._remembered)):
             self._remember_at = now + REMEMBER_S
             self._remembered = self._position.coordinate
-            self._out.append(RememberPlace(self._packed))
+            self._out.append(RememberCoordinate(self._packed))
 
     def distance_s(self, peer: Peer, now: float) -> float | None:
         """The round trip to ``peer``: measured if recent, else estimated, else None."""

@@ -17,7 +17,7 @@ from agent.wire.membership_records import Address, Endpoint, RolloutProgress, Se
 
 
 # --- events --------------------------------------------------------------------------------------
-class Heard(Struct):
+class GossipReceived(Struct):
     """An authenticated gossip packet came from ``sender``."""
 
     sender: SiteId
@@ -51,7 +51,7 @@ class PortRefused(Struct):
     target: SiteId
 
 
-class Doubted(Struct):
+class ProbeRequested(Struct):
     """Somebody waits for an answer from ``target``: probe it now and not when its turn comes."""
 
     target: SiteId
@@ -90,7 +90,7 @@ class CatalogGrew(Struct):
     """The new documents; empty if the trust log has changed."""
 
 
-class LoadHeard(Struct):
+class LoadReceived(Struct):
     """A member told its load in a state sync."""
 
     site: SiteId
@@ -104,7 +104,7 @@ class SyncEnded(Struct):
     succeeded: bool
 
 
-class InventoryTold(Struct):
+class InventoryReceived(Struct):
     """A member's model list, which its record only names by digest."""
 
     site: SiteId
@@ -128,17 +128,17 @@ class Leave(Struct):
 
 
 SwimEvent = (
-    Heard
+    GossipReceived
     | Introduced
     | SendFailed
     | PortRefused
-    | Doubted
+    | ProbeRequested
     | LoopLagged
     | LocalChanged
     | CatalogGrew
-    | LoadHeard
+    | LoadReceived
     | SyncEnded
-    | InventoryTold
+    | InventoryReceived
     | Revoked
     | Refute
     | Leave
@@ -179,7 +179,7 @@ class RememberPeer(Struct):
     signed: Signed
 
 
-class RememberPlace(Struct):
+class RememberCoordinate(Struct):
     """Store this site's coordinate for the next start; at most once a minute."""
 
     coordinate: bytes
@@ -218,7 +218,7 @@ SwimEffect = (
     | MemberChanged
     | RecordChanged
     | RememberPeer
-    | RememberPlace
+    | RememberCoordinate
     | SyncWith
     | IsolationChanged
     | IdentityCloned

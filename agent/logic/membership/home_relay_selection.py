@@ -44,7 +44,7 @@ READ_ALL_S, READ_ALL_SOON_S = 0.1, 0.005
 """
 
 
-class HomeCandidate(Struct):
+class HomeRelayCandidate(Struct):
     """A member that can be a home."""
 
     site: SiteId
@@ -63,7 +63,7 @@ class HomeCandidate(Struct):
         return not self.is_public, not self.may_carry
 
 
-Candidates = Callable[[Collection[SiteId] | None], Sequence[HomeCandidate]]
+Candidates = Callable[[Collection[SiteId] | None], Sequence[HomeRelayCandidate]]
 """Returns the candidates among some members; None: among all."""
 
 
@@ -74,7 +74,7 @@ class _Failure(NamedTuple):
     """The random part of the pause that is waited."""
 
 
-class HomeSelection:
+class HomeRelaySelection:
     """The homes that one site wants."""
 
     def __init__(self, rng: Rng, *, is_metered: bool) -> None:
@@ -116,7 +116,7 @@ class HomeSelection:
         # While no home answers, the record keeps the last ones: the site probably returns to them.
         return chosen, record.homes if needs_homes and not homes else homes
 
-    def _shortlist(self, candidates: Candidates, now: float) -> Sequence[HomeCandidate]:
+    def _shortlist(self, candidates: Candidates, now: float) -> Sequence[HomeRelayCandidate]:
         """All candidates in a small fleet; in a large one the homes and the best others."""
         if self._count > NEAREST + ELSEWHERE:
             watched = candidates(self._watched)
@@ -138,7 +138,7 @@ class HomeSelection:
         return candidates(self._watched)
 
     def choose(
-        self, candidates: Sequence[HomeCandidate], connected: Collection[SiteId], now: float
+        self, candidates: Sequence[HomeRelayCandidate], connected: Collection[SiteId], now: float
     ) -> tuple[SiteId, ...]:
         """The relays to be connected to now: the homes, and perhaps a better one that is being tried."""
         known = {candidate.site: candidate for candidate in candidates}
@@ -153,7 +153,10 @@ class HomeSelection:
         return tuple(self._chosen)
 
     def _longest_pause_s(
-        self, candidates: Sequence[HomeCandidate], homes: Sequence[HomeCandidate], connected: Collection[SiteId]
+        self,
+        candidates: Sequence[HomeRelayCandidate],
+        homes: Sequence[HomeRelayCandidate],
+        connected: Collection[SiteId],
     ) -> float:
         """Return the limit of the pause after a failure; only a site without a home has one."""
         has_home = any(home.is_alive and home.is_public and home.site in connected for home in homes)
@@ -172,7 +175,11 @@ class HomeSelection:
         return retries
 
     def _adjust_homes(
-        self, homes: list[HomeCandidate], ready: Sequence[HomeCandidate], connected: Collection[SiteId], now: float
+        self,
+        homes: list[HomeRelayCandidate],
+        ready: Sequence[HomeRelayCandidate],
+        connected: Collection[SiteId],
+        now: float,
     ) -> None:
         """Fill up ``homes``. Once all are connected, add a better one to try, or drop the one that it replaces."""
         if len(homes) < HOMES_MAX:  # sites that know no distances yet must not all take the same
@@ -197,8 +204,8 @@ class HomeSelection:
                 self.failed(site, now)
 
     def _better(
-        self, homes: Sequence[HomeCandidate], ready: Sequence[HomeCandidate], now: float
-    ) -> HomeCandidate | None:
+        self, homes: Sequence[HomeRelayCandidate], ready: Sequence[HomeRelayCandidate], now: float
+    ) -> HomeRelayCandidate | None:
         """The relay that is to replace the worst home now."""
         worst = max(homes, key=_badness)
         kept = [home for home in homes if home != worst]
@@ -214,15 +221,15 @@ class HomeSelection:
         return best
 
 
-def _badness(one: HomeCandidate) -> tuple[tuple[bool, bool], float]:
+def _badness(one: HomeRelayCandidate) -> tuple[tuple[bool, bool], float]:
     return one.drawbacks, one.rtt_s
 
 
-def _rank(one: HomeCandidate, homes: Sequence[HomeCandidate]) -> tuple[bool, ...]:
+def _rank(one: HomeRelayCandidate, homes: Sequence[HomeRelayCandidate]) -> tuple[bool, ...]:
     return *one.drawbacks, any(home.region == one.region for home in homes)
 
 
-def _best(ready: Sequence[HomeCandidate], homes: Sequence[HomeCandidate]) -> HomeCandidate | None:
+def _best(ready: Sequence[HomeRelayCandidate], homes: Sequence[HomeRelayCandidate]) -> HomeRelayCandidate | None:
     return min(
         (candidate for candidate in ready if candidate not in homes),
         key=lambda candidate: (not candidate.is_alive, _rank(candidate, homes), candidate.rtt_s),
@@ -230,7 +237,7 @@ def _best(ready: Sequence[HomeCandidate], homes: Sequence[HomeCandidate]) -> Hom
     )
 
 
-def _is_clearly_better(one: HomeCandidate, home: HomeCandidate, kept: Sequence[HomeCandidate]) -> bool:
+def _is_clearly_better(one: HomeRelayCandidate, home: HomeRelayCandidate, kept: Sequence[HomeRelayCandidate]) -> bool:
     if _rank(one, kept) != _rank(home, kept):
         return _rank(one, kept) < _rank(home, kept)
     return one.rtt_s < min(MOVE_SHARE * home.rtt_s, home.rtt_s - MOVE_GAIN_S)

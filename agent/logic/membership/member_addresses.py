@@ -13,11 +13,11 @@ from agent.foundation.private_addresses import is_private
 from agent.logic.membership.member import REACHABLE, Member
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.limits import MEMBERS_MAX
-from agent.wire.membership_records import Address, Closed, Endpoint, Feature, SiteRecord
+from agent.wire.membership_records import Address, Endpoint, Feature, InboundBlock, SiteRecord
 
-_PORTS: Final = int(Closed.MESH | Closed.DATA | Closed.BY_CHOICE)
-_MESH: Final = int(Closed.MESH)
-_BY_CHOICE: Final = int(Closed.BY_CHOICE)
+_PORTS: Final = int(InboundBlock.MESH | InboundBlock.DATA | InboundBlock.BY_CHOICE)
+_MESH: Final = int(InboundBlock.MESH)
+_BY_CHOICE: Final = int(InboundBlock.BY_CHOICE)
 _RELAY: Final = int(Feature.RELAY)
 """Plain numbers, because arithmetic with flags is slow and these are tested for each packet."""
 
@@ -76,7 +76,7 @@ def callable_endpoints(record: SiteRecord) -> list[Endpoint]:
     A hidden site's private address is left out, because in this network it may belong to another machine. A site in the
     same network has that address from its token, its seeds or multicast DNS.
     """
-    if record.closed & Closed.BY_CHOICE:
+    if record.closed & InboundBlock.BY_CHOICE:
         return []
     last = record.endpoint
     every = [*(Endpoint(address.host, address.port, last.data_port) for address in record.addresses), last]
@@ -85,7 +85,7 @@ def callable_endpoints(record: SiteRecord) -> list[Endpoint]:
 
 def can_relay(record: SiteRecord) -> bool:
     """Whether the site can be a home, and relay for sites that are not older."""
-    is_callable = record.closed in (0, Closed.DATA)
+    is_callable = record.closed in (0, InboundBlock.DATA)
     return bool(record.features & _RELAY) and is_callable and not record.is_metered
 
 

@@ -28,17 +28,17 @@ from agent.logic.membership.cpu_shortage import CpuShortage
 from agent.logic.membership.detector import FailureDetector
 from agent.logic.membership.events import (
     CatalogGrew,
-    Doubted,
-    Heard,
+    GossipReceived,
     Introduced,
-    InventoryTold,
+    InventoryReceived,
     IsolationChanged,
     Leave,
-    LoadHeard,
+    LoadReceived,
     LocalChanged,
     LoopLagged,
     MemberChanged,
     PortRefused,
+    ProbeRequested,
     RecordChanged,
     Refute,
     Revoked,
@@ -374,7 +374,7 @@ class Swim:
         match event:
             case Woke():
                 pass
-            case Heard():
+            case GossipReceived():
                 self._message_received(event, now)
             case Introduced():
                 self._introduced(event, now)
@@ -384,7 +384,7 @@ class Swim:
                 peer = self._roster.get(event.target)
                 if peer is not None and peer.is_reachable:
                     self._detector.port_refused(peer, now)
-            case Doubted():
+            case ProbeRequested():
                 peer = self._roster.get(event.target)
                 if peer is not None and peer.is_reachable:
                     self._detector.probe(peer, now)
@@ -395,12 +395,12 @@ class Swim:
                 self._local_changed(event, now)
             case CatalogGrew():
                 self._spreading.grew(event.documents, now)
-            case LoadHeard():
+            case LoadReceived():
                 if (peer := self._roster.get(event.site)) is not None:
                     self._roster.take_load(peer, event.load_percent)
             case SyncEnded():
                 self._sync_ended(event.target, succeeded=event.succeeded, now=now)
-            case InventoryTold():
+            case InventoryReceived():
                 self._roster.take_inventory(event.site, event.packed, is_its_own=event.is_its_own)
             case Revoked():
                 self._remove_revoked(event.sites, now)
@@ -516,7 +516,7 @@ class Swim:
             self._spreading.older_record_changed(peer, now)
 
     # --- received messages -----------------------------------------------------------------------
-    def _message_received(self, heard: Heard, now: float) -> None:  # noqa: C901 - one arm a message
+    def _message_received(self, heard: GossipReceived, now: float) -> None:  # noqa: C901 - one arm a message
         sender, message = heard.sender, heard.message
         accusations = self._accusations
         for signed in message.rumors:

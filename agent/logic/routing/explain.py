@@ -24,7 +24,7 @@ from agent.logic.routing.site_eligibility import (
 )
 from agent.logic.routing.site_selection import (
     Breaker,
-    Late,
+    ModelLateness,
     is_clear_gain,
     is_text_better_away,
     predict_late,
@@ -36,7 +36,14 @@ from agent.logic.routing.view import View
 from agent.logic.serving.token_authentication import LOCAL
 from agent.wire.answers.routing import CandidateSite, RemovedSite, RouteExplanation
 from agent.wire.documents.application import ApplicationEntry
-from agent.wire.gateway_control_messages import FailingModel, KnownModel, LoadKnown, PairKnown, PeerKnown, TextAsked
+from agent.wire.gateway_control_messages import (
+    FailingModel,
+    KnownModel,
+    LastTextRequest,
+    PeerHealth,
+    PeerLoad,
+    PeerModelLateness,
+)
 
 REMOVED_IN_TEXT_MAX = 5
 """Sites named in an error message; ``atoll route explain`` lists all."""
@@ -95,11 +102,11 @@ def explain(
     residency: Sequence[str] = (),
     is_worker_up: bool = True,
     local_wait_ms: float = 0.0,
-    peers: Sequence[PeerKnown] = (),
-    pairs: Sequence[PairKnown] = (),
+    peers: Sequence[PeerHealth] = (),
+    pairs: Sequence[PeerModelLateness] = (),
     own_queues: Collection[bytes] = (),
-    texts: Sequence[TextAsked] = (),
-    loads: Sequence[LoadKnown] = (),
+    texts: Sequence[LastTextRequest] = (),
+    loads: Sequence[PeerLoad] = (),
     own_waits: Sequence[tuple[bytes, int]] = (),
     failing: Sequence[FailingModel] = (),
     application: str = LOCAL,
@@ -158,17 +165,17 @@ def explain(
 
 
 def _peer_states(
-    model: KnownModel, peers: Sequence[PeerKnown], failing: Sequence[FailingModel]
-) -> dict[SiteId, PeerKnown]:
+    model: KnownModel, peers: Sequence[PeerHealth], failing: Sequence[FailingModel]
+) -> dict[SiteId, PeerHealth]:
     """Return the state of each peer; where the model is set aside, the breaker counts as open."""
     states = {peer.site: peer for peer in peers}
     for copy in failing:
         if copy.key == model.key and copy.rest_s:
-            states[copy.site] = PeerKnown(copy.site, "open", copy.rest_s)
+            states[copy.site] = PeerHealth(copy.site, "open", copy.rest_s)
     return states
 
 
-def _loads_by_site(model: KnownModel, loads: Sequence[LoadKnown]) -> dict[SiteId, LoadKnown]:
+def _loads_by_site(model: KnownModel, loads: Sequence[PeerLoad]) -> dict[SiteId, PeerLoad]:
     """Return the load of the model at each site, or else that of the whole site."""
     of_sites = {load.site: load for load in loads if not load.key}
     of_model = {load.site: load for load in loads if load.key == model.key}
@@ -195,7 +202,7 @@ def _metered_note(site: Eligibility) -> str:
     return "metered: asked only if no other site can" if site.remote and site.remote.pays_for_traffic else ""
 
 
-def _text(model: KnownModel, texts: Sequence[TextAsked]) -> TextLength | None:
+def _text(model: KnownModel, texts: Sequence[LastTextRequest]) -> TextLength | None:
     if not model.kind.takes_text:
         return None
     last = next((text for text in texts if text.key == model.key), None)
@@ -216,12 +223,16 @@ def _with_best_for_text(found: Sequence[SiteExplanation]) -> list[SiteExplanatio
 
 
 def _candidate(
-    site: Eligibility, local_wait_ms: float, peer: PeerKnown | None, late: PairKnown | None, heard: LoadKnown | None
+    site: Eligibility,
+    local_wait_ms: float,
+    peer: PeerHealth | None,
+    late: PeerModelLateness | None,
+    heard: PeerLoad | None,
 ) -> SiteExplanation:
     prediction = (
         predict(site, local_wait_ms=local_wait_ms, in_flight=0, heard=heard)
         if late is None
-        else predict_late(site, 0, Late(late.late_ms, late.service_ms, late.runs), late.weight, heard)
+        else predict_late(site, 0, ModelLateness(late.late_ms, late.service_ms, late.runs), late.weight, heard)
     )
     if peer is None:
         return SiteExplanation(site, prediction)

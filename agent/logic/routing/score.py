@@ -10,7 +10,7 @@ import math
 from agent.foundation.read_only_dataclass import read_only
 from agent.logic.routing.site_eligibility import Eligibility
 from agent.logic.serving.admission import SERVICE_US_UNKNOWN
-from agent.wire.gateway_control_messages import LoadKnown
+from agent.wire.gateway_control_messages import PeerLoad
 
 QUEUE_AT_FULL = 8
 """Queue length assumed at load 1; the default number of slots."""
@@ -47,7 +47,7 @@ class Prediction:
         return self.rtt_ms + self.service_ms
 
 
-def predict(site: Eligibility, *, local_wait_ms: float, in_flight: int, heard: LoadKnown | None = None) -> Prediction:
+def predict(site: Eligibility, *, local_wait_ms: float, in_flight: int, heard: PeerLoad | None = None) -> Prediction:
     """Predict the completion time at one site.
 
     Args:

@@ -36,7 +36,7 @@ from agent.logic.routing.score import QUEUE_AT_FULL, REMEMBERED_S, Prediction, p
 from agent.logic.routing.site_eligibility import Eligibility
 from agent.logic.serving.admission import SERVICE_US_UNKNOWN
 from agent.logic.serving.outlier_detection import OutlierDetection
-from agent.wire.gateway_control_messages import KNOWN_MAX, LoadKnown, PairKnown, PeerKnown
+from agent.wire.gateway_control_messages import KNOWN_MAX, PeerHealth, PeerLoad, PeerModelLateness
 
 FEW: Final = 5
 """Sites that are compared at least, if so many may answer."""
@@ -83,7 +83,7 @@ WHOLE_SITE: Final = b""
 
 
 @read_only
-class Expected:
+class ExpectedLatency:
     """Expected latency of a request when it was sent, milliseconds."""
 
     idle_ms: float
@@ -97,7 +97,7 @@ class Expected:
 
 
 @read_only
-class Late:
+class ModelLateness:
     """Lateness of a site for one model."""
 
     late_ms: float
@@ -123,18 +123,18 @@ class _LatencySample:
     late_ms: float | None = None
     """Set if the run time is known for the request's size."""
 
-    def late(self, service_ms: float) -> Late:
+    def late(self, service_ms: float) -> ModelLateness:
         if self.late_ms is not None:
-            return Late(self.late_ms, service_ms, 0.0)
+            return ModelLateness(self.late_ms, service_ms, 0.0)
         beyond_run_ms = self.took_ms - service_ms
         # a site that runs several requests at once answers sooner: the wait is never negative
         own_ms = min(self.own_in_flight * service_ms, max(beyond_run_ms, 0.0))
-        return Late(beyond_run_ms - own_ms, service_ms, 1.0 + self.own_in_flight)
+        return ModelLateness(beyond_run_ms - own_ms, service_ms, 1.0 + self.own_in_flight)
 
 
 @dataclass(slots=True)
 class _Lateness:
-    late: Late
+    late: ModelLateness
     last: tuple[_LatencySample, ...]
     at_s: float
     p95_ms: float
@@ -149,15 +149,15 @@ class _Lateness:
         return self.p95_ms - max(service_ms - self.late.service_ms, 0.0) if self.late.runs else self.p95_ms
 
 
-def expected(site: Eligibility, own_in_flight: int) -> Expected:
+def expected(site: Eligibility, own_in_flight: int) -> ExpectedLatency:
     """Return the expected latency of a request that is sent to the site now."""
     service_ms = (site.service_us or SERVICE_US_UNKNOWN) / 1000
     rtt_ms = 0.0 if site.remote is None else site.remote.rtt_ms
-    return Expected(rtt_ms + service_ms, service_ms, own_in_flight, site.quickest_us / 1000, site.own_wait_ms)
+    return ExpectedLatency(rtt_ms + service_ms, service_ms, own_in_flight, site.quickest_us / 1000, site.own_wait_ms)
 
 
 def predict_late(
-    site: Eligibility, in_flight: int, late: Late, weight: float, heard: LoadKnown | None = None
+    site: Eligibility, in_flight: int, late: ModelLateness, weight: float, heard: PeerLoad | None = None
 ) -> Prediction:
     """Predict the completion time with measured lateness; ``weight``: 1 if just measured, towards 0 with age."""
     plain = predict(site, local_wait_ms=0.0, in_flight=in_flight, heard=heard)
@@ -218,7 +218,7 @@ class SiteLatency:
         self.health = OutlierDetection[Host]()
         self._busy_until: dict[SiteId, float] = {}
         self._loads: dict[tuple[SiteId, bytes], tuple[float, float]] = {}
-        """``LoadKnown.amount`` by site and queue, and when it was heard."""
+        """``PeerLoad.amount`` by site and queue, and when it was heard."""
         self._away: set[bytes] = set()
         """Models whose last request was forwarded by choice."""
 
@@ -291,10 +291,10 @@ class SiteLatency:
             return predict(site, local_wait_ms=0.0, in_flight=in_flight, heard=heard)
         return predict_late(site, in_flight, found.late, found.weight(now_s), heard)
 
-    def _heard(self, site: SiteId, key: bytes, now_s: float) -> LoadKnown | None:
+    def _heard(self, site: SiteId, key: bytes, now_s: float) -> PeerLoad | None:
         for queue in (key, b""):
             if (found := self._loads.get((site, queue))) is not None:
-                return LoadKnown(site, queue, found[0], now_s - found[1])
+                return PeerLoad(site, queue, found[0], now_s - found[1])
         return None
 
     def stays_home(self, key: bytes, home_ms: float) -> bool:
@@ -349,21 +349,21 @@ class SiteLatency:
             return False
         return now_s >= self._busy_until.get(site, now_s)
 
-    def peers_known(self, now_s: float) -> tuple[PeerKnown, ...]:
+    def peers_known(self, now_s: float) -> tuple[PeerHealth, ...]:
         """Return the newest sites that cannot be reached or have sent a Retry-After, for ``routing.explain``."""
         unreachable = [site for site, key in self.health.troubled if key == WHOLE_SITE]
         peers = {
-            site: PeerKnown(site, "closed", until - now_s) for site, until in self._busy_until.items() if now_s < until
+            site: PeerHealth(site, "closed", until - now_s) for site, until in self._busy_until.items() if now_s < until
         }
         for site in unreachable:
             rest_s = self.rest_s(site, now_s)
-            peers[site] = PeerKnown(site, "open" if rest_s else "half-open", rest_s)
+            peers[site] = PeerHealth(site, "open" if rest_s else "half-open", rest_s)
         return tuple(peers.values())[-KNOWN_MAX:]
 
-    def pairs_known(self, now_s: float) -> tuple[PairKnown, ...]:
+    def pairs_known(self, now_s: float) -> tuple[PeerModelLateness, ...]:
         """Return the newest measurements of lateness, for ``routing.explain``."""
         pairs = [
-            PairKnown(
+            PeerModelLateness(
                 site,
                 key,
                 max(-KNOWN_MS_MAX, min(found.late.late_ms, KNOWN_MS_MAX)),
@@ -376,10 +376,10 @@ class SiteLatency:
         ]
         return tuple(reversed(pairs))
 
-    def loads_known(self, now_s: float) -> tuple[LoadKnown, ...]:
+    def loads_known(self, now_s: float) -> tuple[PeerLoad, ...]:
         """Return the newest reports of queues that are not empty, for ``routing.explain``."""
         return tuple(
-            LoadKnown(site, queue, amount, now_s - at_s)
+            PeerLoad(site, queue, amount, now_s - at_s)
             for (site, queue), (amount, at_s) in islice(reversed(self._loads.items()), KNOWN_MAX)
             if amount and now_s - at_s < REMEMBERED_S
         )
@@ -391,7 +391,7 @@ class SiteLatency:
             self.health.start_trial((site, WHOLE_SITE), now_s)
 
     def answered(
-        self, site: SiteId, key: bytes, sent: Expected, took_ms: float, now_s: float, run_ms: float | None = None
+        self, site: SiteId, key: bytes, sent: ExpectedLatency, took_ms: float, now_s: float, run_ms: float | None = None
     ) -> None:
         """Record an answer after ``took_ms``; ``run_ms``: the run time that it reports."""
         self.reached(site)
@@ -426,7 +426,7 @@ class SiteLatency:
         """Drop what was measured while the site was failing, which would keep requests away from it."""
         self._lateness.pop((site, key), None)
 
-    def timed_out(self, site: SiteId, key: bytes, sent: Expected, waited_ms: float, now_s: float) -> None:
+    def timed_out(self, site: SiteId, key: bytes, sent: ExpectedLatency, waited_ms: float, now_s: float) -> None:
         """Record that the sender stopped waiting after ``waited_ms``, as an answer that took so long."""
         if waited_ms > sent.idle_ms:
             self._late(site, key, sent, waited_ms, now_s)
@@ -440,7 +440,7 @@ class SiteLatency:
             del self._busy_until[next(iter(self._busy_until))]
 
     def _late(
-        self, site: SiteId, key: bytes, sent: Expected, took_ms: float, now_s: float, run_ms: float | None = None
+        self, site: SiteId, key: bytes, sent: ExpectedLatency, took_ms: float, now_s: float, run_ms: float | None = None
     ) -> None:
         service_ms, beyond_ms = sent.service_ms, took_ms - sent.idle_ms
         found = self._lateness.pop((site, key), None)
@@ -466,7 +466,7 @@ class SiteLatency:
             is_outdated = run_ms is not None and now_s - found.at_s >= FADE_S
             if late.late_ms < before_ms and not is_outdated:
                 share = found.weight(now_s) * (1 - FASTER_WEIGHT)
-                late = Late(
+                late = ModelLateness(
                     late.late_ms + share * (before_ms - late.late_ms),
                     service_ms,
                     late.runs and late.runs + share * (found.late.runs - late.runs),

@@ -110,7 +110,7 @@ def _is_number(value: Any) -> bool:
     return type(value) in (int, float) and 1 <= value < NUMBER_MAX  # llama-server takes 4.0 for 4
 
 
-class Beginning(NamedTuple):
+class PromptPrefix(NamedTuple):
     """The first bytes of a prompt."""
 
     size: int

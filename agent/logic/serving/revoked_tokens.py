@@ -6,7 +6,7 @@ from typing import Final
 
 from agent.foundation.database_write_requests import Put
 from agent.foundation.frozen_struct import Struct
-from agent.logic.serving.token_store import KeptToken
+from agent.logic.serving.token_store import StoredToken
 
 REVOKED_KEY: Final = "revoked_tokens"
 """The ``meta`` row with the packed list."""
@@ -39,11 +39,11 @@ class RevokedTokens(Struct):
         """Return the union."""
         return RevokedTokens({**other.times, **self.times})
 
-    def with_tokens(self, tokens: Iterable[KeptToken]) -> "RevokedTokens":
+    def with_tokens(self, tokens: Iterable[StoredToken]) -> "RevokedTokens":
         """Add those of the tokens that are revoked."""
         times = {token.hash[:_START_BYTES]: token.revoked_at for token in tokens if token.revoked_at is not None}
         return self.merged(RevokedTokens(times))
 
-    def time_of(self, token: KeptToken) -> float | None:
+    def time_of(self, token: StoredToken) -> float | None:
         """Return when the token was revoked; None if it was not."""
         return self.times.get(token.hash[:_START_BYTES])

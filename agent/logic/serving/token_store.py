@@ -22,7 +22,7 @@ RESERVED = frozenset({LOCAL, "others"})
 State = Literal["valid", "ended", "revoked"]
 
 
-class KeptToken(Struct):
+class StoredToken(Struct):
     """One token as stored in the database; times are Unix seconds."""
 
     name: str
@@ -61,7 +61,7 @@ class KeptToken(Struct):
 class TokenChange(Struct):
     """A new or changed token, and the name of an old one that is deleted to make room."""
 
-    token: KeptToken
+    token: StoredToken
     dropped: str | None = None
 
     def writes(self) -> tuple[Write, ...]:
@@ -73,10 +73,10 @@ class TokenChange(Struct):
 class TokenStore:
     """All tokens of one site by their names."""
 
-    def __init__(self, tokens: Iterable[KeptToken] = ()) -> None:
+    def __init__(self, tokens: Iterable[StoredToken] = ()) -> None:
         self._tokens = {token.name: token for token in tokens}
 
-    def all(self) -> list[KeptToken]:
+    def all(self) -> list[StoredToken]:
         """Return all stored tokens, sorted by name."""
         return [self._tokens[name] for name in sorted(self._tokens)]
 
@@ -88,7 +88,7 @@ class TokenStore:
             if token.state(now) == "valid"
         )
 
-    def create(self, token: KeptToken, now: float) -> TokenChange:
+    def create(self, token: StoredToken, now: float) -> TokenChange:
         """Add ``token``; it replaces an expired or revoked one of the same name.
 
         Raises:

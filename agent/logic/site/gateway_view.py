@@ -23,7 +23,7 @@ from agent.wire.gateway_control_messages import (
     ViewChange,
     model_key,
 )
-from agent.wire.membership_records import Closed, SiteRecord
+from agent.wire.membership_records import InboundBlock, SiteRecord
 from agent.wire.model_inventory import pace_of, pack_inventory
 
 RTT_MS_UNKNOWN = 1000.0
@@ -180,7 +180,7 @@ def _callable_models(site: Site, version: ModelVersion) -> tuple[str, ...]:
 def _closed(record: SiteRecord) -> str:
     if has_one_port(record):
         return unreachable_reason(record)
-    return closed_reason(record.closed & ~Closed.MESH, record.endpoint)  # it is called at its data port
+    return closed_reason(record.closed & ~InboundBlock.MESH, record.endpoint)  # it is called at its data port
 
 
 def remote_site(site: Site, other: SiteId) -> RemoteSite | None:

@@ -18,7 +18,7 @@ from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.logic.bundles.answer_checks import TENSORS
 from agent.logic.catalog.catalog import Catalog
-from agent.logic.election.committee_selection import Seat, choose_substitute
+from agent.logic.election.committee_selection import CommitteeCandidate, choose_substitute
 from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.rounds.aggregator_takeover import STILL_READING
 from agent.logic.federation.rounds.early_stopping import evaluation_of_result
@@ -42,7 +42,7 @@ from agent.logic.site.mesh.duplicate_identities import DUPLICATE
 from agent.logic.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.logic.site.unreachable_reason_codes import NO_ANSWER
 from agent.logic.training.job_spec_fields import terms_digest, with_terms
-from agent.logic.training.minimum_privacy import PrivacyFloor, floor_refusal
+from agent.logic.training.minimum_privacy import MinimumPrivacy, floor_refusal
 from agent.logic.training.recipe_permission import recipe_refusal
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job, Key, ModelVersion
@@ -214,7 +214,7 @@ class SiteJobContext:
         is_outside = job.regions and region_of(job, self.region(self._me)) is None
         if is_outside and job.privacy.secure_sum:
             return "this site is in none of the job's regions, so its update would be in no secure aggregation"
-        floor = self.settings.dataset_floors.get(job.dataset, PrivacyFloor())
+        floor = self.settings.dataset_floors.get(job.dataset, MinimumPrivacy())
         person = self.settings.dataset_persons.get(job.dataset, "")
         return recipe_refusal(job, self.settings.recipe_permissions) or floor_refusal(job, floor, person)
 
@@ -257,7 +257,7 @@ class SiteJobContext:
         DP-SGD keeps to a budget only if the job's code cooperates, so somebody must have read that code.
         """
         allowed = self.settings.dataset_code.get(job.dataset, without_data)
-        floor = self.settings.dataset_floors.get(job.dataset, PrivacyFloor())
+        floor = self.settings.dataset_floors.get(job.dataset, MinimumPrivacy())
         relies_on_code = floor.epsilon_total and job.privacy.is_dp_sgd
         return "approved" if allowed == "signers" and relies_on_code else allowed
 
@@ -357,7 +357,7 @@ class SiteJobContext:
         """Whether the trust log has revoked or retired ``site``."""
         return self._identities.is_gone(site)
 
-    def seats(self) -> list[Seat]:
+    def seats(self) -> list[CommitteeCandidate]:
         """See ``JobContext``."""
         return [seat for site in sorted({self._me, *self._identities}) if (seat := self._seat(site)) is not None]
 
@@ -386,7 +386,7 @@ class SiteJobContext:
     def _identity_of(self, site: SiteId) -> Identity | None:
         return self._identity if site == self._me else self._identities.get(site)
 
-    def _seat(self, site: SiteId) -> Seat | None:
+    def _seat(self, site: SiteId) -> CommitteeCandidate | None:
         identity = self._identity_of(site)
         if identity is None:
             return None
@@ -678,11 +678,13 @@ class SiteJobs:
         return min(self._wakes.values(), default=NEVER)
 
 
-def seat_of(identity: Identity, record: SiteRecord) -> Seat:
+def seat_of(identity: Identity, record: SiteRecord) -> CommitteeCandidate:
     """A site as a possible member of committees."""
     claims, is_outdated = identity.claims, not supports(record, Capability.STANDBYS)
     is_behind_homes = is_hidden(record) or not is_reachable(record)
-    return Seat(identity.site, claims.region, claims.tier, is_behind_homes, record.is_metered, is_outdated)
+    return CommitteeCandidate(
+        identity.site, claims.region, claims.tier, is_behind_homes, record.is_metered, is_outdated
+    )
 
 
 def _weight(record: SiteRecord) -> float:

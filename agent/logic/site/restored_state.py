@@ -8,7 +8,7 @@ from packaging.tags import Tag
 from agent.foundation.database_write_requests import Put
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, JobId
-from agent.logic.catalog.deployment_site_matching import Abilities
+from agent.logic.catalog.deployment_site_matching import SiteResources
 from agent.logic.catalog.own_versions import OwnVersion
 from agent.logic.catalog.rollout import RolloutState
 from agent.logic.distribution.retention import UNNAMED_S
@@ -16,7 +16,7 @@ from agent.logic.federation.job_state_machine import Restored
 from agent.logic.federation.state.tombstone import Tombstone
 from agent.logic.site.model_load_overrides import ModelOverride
 from agent.logic.site.transfer_hours import DAY_S
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.logic.training.recipe_permission import RecipePermission
 from agent.logic.upgrades.maintenance_windows import ALWAYS, MaintenanceWindows
 from agent.wire.catalog_documents import Document, Key, ModelVersion, Stamp
@@ -73,7 +73,7 @@ class StoredState(Struct):
     refused_code: frozenset[Digest] = frozenset()
     """Digests that the operator has revoked."""
     awaits_witnesses: bool = False
-    """Whether revocations may be missing until ``WitnessesHeard``."""
+    """Whether revocations may be missing until ``RevocationsRestored``."""
     upgrade: bytes = b""
     """What this site remembers of the last upgrade (``site/upgrade.py``)."""
     settings_progress: bytes = b""
@@ -116,7 +116,7 @@ class SiteCapabilities(Struct):
     any place."""
     dataset_persons: Mapping[str, str] = field(default_factory=dict)
     """The column that identifies a person, by data set."""
-    dataset_floors: Mapping[str, PrivacyFloor] = field(default_factory=dict)
+    dataset_floors: Mapping[str, MinimumPrivacy] = field(default_factory=dict)
     """The least protection of jobs that use a data set; a data set that is missing here demands none."""
     recipe_permissions: Mapping[str, RecipePermission] = field(default_factory=dict)
     """What each recipe of a feature may use, by its name. Jobs with a recipe that is missing here are refused."""
@@ -145,7 +145,7 @@ class SiteCapabilities(Struct):
     """Gives the local time of the day for a Unix time and the name of a time zone."""
     jobs_kept: int = JOBS_KEPT
     """Ended jobs whose rounds and updates are kept."""
-    abilities: Abilities = Abilities()
+    abilities: SiteResources = SiteResources()
     model_memory_bytes: int = 1 << 30
     """For all loaded models together."""
     spare_bytes: int = 1 << 30
@@ -155,7 +155,7 @@ class SiteCapabilities(Struct):
     program: Program = Program()
     maintenance: MaintenanceWindows = ALWAYS
     only_upgrade: str | None = None
-    """See ``UpgradesPart.only``."""
+    """See ``UpgradesSection.only``."""
     sends_alerts: bool = False
     """Whether the operator gets messages from here."""
     makes_backups: bool = False

@@ -51,6 +51,7 @@ from agent.logic.site.restored_state import SiteCapabilities, StoredState
 from agent.logic.site.site_events_and_effects import (
     AccuracyChecked,
     Ask,
+    BackComparisonEnded,
     BlobDamaged,
     BlobFailed,
     BlobLoaded,
@@ -66,25 +67,25 @@ from agent.logic.site.site_events_and_effects import (
     DrainRequested,
     GatewayChanged,
     GatewayViewInUse,
-    HomesChanged,
+    HomeRelaysChanged,
     InstallerReported,
     JobEventReceived,
     LeaveRequested,
     LoadMeasured,
-    LookedBack,
+    LogMessage,
     MemoryMeasured,
     ModelFailed,
     ModelOverridden,
     ModelReady,
     ModelReleased,
     NetworkChanged,
-    Noted,
     Persist,
     PowerMeasured,
     Recertified,
     Reconfigured,
     Resolved,
     ReviewsChanged,
+    RevocationsRestored,
     SendReply,
     SettingsProgressed,
     SettingsRead,
@@ -98,21 +99,20 @@ from agent.logic.site.site_events_and_effects import (
     TrustFetched,
     TrustSubmitted,
     WallClock,
-    WitnessesHeard,
     WorkerDown,
     WorkerUp,
 )
 from agent.logic.site.transfer_hours import TransferHours
 from agent.logic.site.upgrade import SiteUpgrade
 from agent.logic.training.job_spec_fields import require_same_terms
-from agent.wire.backup_messages import BackupPieceWanted, BackupsWanted, DropBackups, HoldBackup
+from agent.wire.backup_messages import BackupPieceRequest, BackupsRequest, DropBackups, HoldBackup
 from agent.wire.capability_levels import BITS_FOR_OLDER_SITES, OWN_LEVEL
 from agent.wire.catalog_documents import Body, Document, FleetSettings, Job, Release, Review, Reviewer, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.documents.publisher import KeyClaim, Publisher
-from agent.wire.erasure_messages import ErasureOrdered, ErasureRecords, OrdersWanted, SecretsWanted
-from agent.wire.limit_messages import BalancesWanted, LimitReports, ReportsWanted
-from agent.wire.membership_records import Address, Endpoint, Feature, Passport, SiteRecord
+from agent.wire.erasure_messages import ErasureOrdered, ErasureRecords, OrdersRequest, SecretsRequest
+from agent.wire.limit_messages import BalancesRequest, LimitReports, ReportsRequest
+from agent.wire.membership_records import Address, CertificateChain, Endpoint, Feature, SiteRecord
 from agent.wire.mesh_calls import (
     Call,
     Declined,
@@ -120,29 +120,29 @@ from agent.wire.mesh_calls import (
     Done,
     Have,
     HaveReply,
-    InventoriesWanted,
-    IssuerKeyWanted,
-    ModelReasonWanted,
+    InventoriesRequest,
+    IssuerKeyRequest,
+    ModelReasonRequest,
     Notice,
     Push,
-    ReceiptWanted,
+    ReceiptRequest,
     SiteAsked,
     SyncRequest,
-    Testify,
+    WitnessRequest,
 )
 from agent.wire.placement_messages import (
-    CopyClaims,
-    CopyWanted,
     DemandCounted,
     DemandReferred,
-    RecordTold,
-    RecordWanted,
+    RecordReply,
+    RecordRequest,
+    ReplicaClaims,
+    ReplicaRequest,
 )
-from agent.wire.secure_sum_messages import MaskWanted
-from agent.wire.spare_messages import FilesLost, SpareWanted
-from agent.wire.statistics_messages import MaskedSumsWanted, StatisticsWanted
+from agent.wire.secure_sum_messages import MaskRequest
+from agent.wire.spare_messages import FilesLost, SpareRequest
+from agent.wire.statistics_messages import MaskedSumsRequest, StatisticsOfferRequest
 from agent.wire.usage_records import KeepUsage
-from agent.wire.witness_record_messages import KeepNote
+from agent.wire.witness_record_messages import StoreWitnessRecord
 
 CLOCKS_MIN = 2
 """With fewer other clocks to compare with, nobody can say whose clock is wrong."""
@@ -157,7 +157,7 @@ class Site:
         self,
         *,
         identity: Identity,
-        passport: Passport,
+        passport: CertificateChain,
         endpoint: Endpoint,
         boot_epoch: int,
         settings: SiteCapabilities,
@@ -343,15 +343,15 @@ class Site:
     def step(self, event: SiteEvent, now: float) -> list[SiteEffect]:  # noqa: C901, PLR0912, PLR0915 - one case an event
         """Handle one event and return the effects in the order in which to carry them out."""
         match event:
-            case swim_events.Heard():
+            case swim_events.GossipReceived():
                 self._members.heard(event, now)
-            case swim_events.SendFailed() | swim_events.PortRefused() | swim_events.Doubted():
+            case swim_events.SendFailed() | swim_events.PortRefused() | swim_events.ProbeRequested():
                 self._members.step(event, now)
             case swim_events.LoopLagged(lag_s):
                 self.gossip_paths.lagged(lag_s)
                 self.inbound.lagged(lag_s)
                 self._members.step(event, now)
-            case HomesChanged(homes):
+            case HomeRelaysChanged(homes):
                 self._members.step(swim_events.LocalChanged(homes=homes), now)
             case CallReceived():
                 self._call_received(event, now)
@@ -441,7 +441,7 @@ class Site:
                 self.site_blobs.override(event, self.wall_s(now), now)
             case CodeDecided():
                 self._code_decided(event, now)
-            case WitnessesHeard():
+            case RevocationsRestored():
                 self._release_code(now)
             case Reconfigured():
                 self._reconfigured(event, now)
@@ -479,9 +479,9 @@ class Site:
             case Compared(model, rollout, comparison, reason):
                 self.site_blobs.rollouts.own.compared(model, rollout, comparison, reason)
                 self.site_blobs.update_models(now)
-            case LookedBack(model, rollout, is_better):
+            case BackComparisonEnded(model, rollout, is_better):
                 if returned := self.site_blobs.rollouts.looked_back(model, rollout, is_better=is_better):
-                    self._outbox.append(Noted(returned, is_warning=True))
+                    self._outbox.append(LogMessage(returned, is_warning=True))
                 self.site_blobs.update_models(now)
             case SettingsRead():
                 self._has_unread_settings = False
@@ -640,9 +640,9 @@ class Site:
     def _restore(self, stored: StoredState, now: float) -> None:
         self._members.introduce(stored.peers, now, is_from_book=True)
         # Log no line for each member of the peer book: its states may be outdated.
-        self._outbox = [effect for effect in self._outbox if not isinstance(effect, Noted)]
+        self._outbox = [effect for effect in self._outbox if not isinstance(effect, LogMessage)]
         if known := len(self.swim.members()):
-            self._outbox.append(Noted(f"{known} other sites are known from before"))
+            self._outbox.append(LogMessage(f"{known} other sites are known from before"))
         for peer in stored.peers:
             # Also try peers whose passport is not valid now (expired, or this clock is wrong): a
             # call shows who is at that address today.
@@ -667,7 +667,7 @@ class Site:
             case Push():
                 self._members.push_received(message, now)
                 self._outbox.append(SendReply(event.call, Done()))
-            case Notice() | MaskWanted() if self.is_behind and len(self._deferred) < DEFERRED_MAX:
+            case Notice() | MaskRequest() if self.is_behind and len(self._deferred) < DEFERRED_MAX:
                 self._deferred.append(event)  # a refusal would put this site out of the round
                 if self._members.is_catching_up:
                     self._members.sync_with(event.sender)
@@ -676,44 +676,44 @@ class Site:
                 self.site_blobs.copy_repair.confirmed_to(event.sender, message.blobs, now)
                 held = tuple(digest in self.held for digest in message.blobs)
                 self._outbox.append(SendReply(event.call, HaveReply(held)))
-            case SpareWanted():
+            case SpareRequest():
                 taken = self.site_blobs.copy_repair.answer(event.sender, message, now)
                 self._outbox.append(SendReply(event.call, taken))
             case FilesLost():
                 self.site_blobs.copy_repair.files_lost(event.sender, now)
                 self._outbox.append(SendReply(event.call, Done()))
-            case ModelReasonWanted(key):
+            case ModelReasonRequest(key):
                 item = self.site_models.items.get(key)
                 reason = "this model is not deployed there" if item is None else item.reason
                 self._outbox.append(SendReply(event.call, Declined(reason)))
-            case DemandReferred() | CopyWanted() | CopyClaims():
+            case DemandReferred() | ReplicaRequest() | ReplicaClaims():
                 self.placement.answer(event.call, event.sender, message, now)
-            case RecordWanted():
-                self._outbox.append(SendReply(event.call, RecordTold(self.swim.signed)))
-            case InventoriesWanted():
+            case RecordRequest():
+                self._outbox.append(SendReply(event.call, RecordReply(self.swim.signed)))
+            case InventoriesRequest():
                 reply = self._members.inventories.answer(message)
                 self._outbox.append(SendReply(event.call, reply))
             case (
                 DialBack()
-                | IssuerKeyWanted()
-                | Testify()
-                | ReceiptWanted()
+                | IssuerKeyRequest()
+                | WitnessRequest()
+                | ReceiptRequest()
                 | SiteAsked()
-                | KeepNote()
+                | StoreWitnessRecord()
                 | ErasureOrdered()
                 | ErasureRecords()
-                | OrdersWanted()
-                | SecretsWanted()
+                | OrdersRequest()
+                | SecretsRequest()
                 | KeepUsage()
                 | HoldBackup()
-                | BackupsWanted()
-                | BackupPieceWanted()
+                | BackupsRequest()
+                | BackupPieceRequest()
                 | DropBackups()
-                | StatisticsWanted()
-                | MaskedSumsWanted()
+                | StatisticsOfferRequest()
+                | MaskedSumsRequest()
                 | LimitReports()
-                | ReportsWanted()
-                | BalancesWanted()
+                | ReportsRequest()
+                | BalancesRequest()
             ):
                 # The daemon answers these itself: it has the connections, keys and audit log.
                 self._outbox.append(
@@ -821,7 +821,7 @@ class Site:
         if (row := self.site_jobs.keep_terms(body)) is not None:
             self._outbox.insert(0, Persist((row,)))  # on disk before the document is
             text = f"job {body.id} was signed again with another job spec; this site keeps the first"
-            self._outbox.append(Noted(text, is_warning=True))
+            self._outbox.append(LogMessage(text, is_warning=True))
         if body.is_cancelled:
             self._job_effects(self.site_jobs.step(body.id, job.Cancelled(), now), now)
         else:
@@ -842,7 +842,7 @@ class Site:
         if not expelled:
             return
         text = f"{len(expelled)} resources of a removed key were not taken over; see atoll doctor"
-        self._outbox += [Noted(text, is_warning=True), GatewayChanged()]
+        self._outbox += [LogMessage(text, is_warning=True), GatewayChanged()]
         for body in expelled:
             # Only paused, because an admin may still take it over.
             if isinstance(body, Job) and not body.is_cancelled:
@@ -872,7 +872,7 @@ class Site:
             is_asked = machine.job.dataset in self.settings.datasets
             is_open = not (machine.is_over or machine.job.is_cancelled)
             if why and is_asked and is_open and self.site_jobs.is_whole(machine.job.id):
-                self._outbox.append(Noted(f"job {machine.job.id} does not run here: {why}"))
+                self._outbox.append(LogMessage(f"job {machine.job.id} does not run here: {why}"))
 
     def _throttled(self, event: Throttled, now: float) -> None:
         """Stop or resume training as the machine is throttled; the gateway does the same with requests."""
@@ -928,7 +928,7 @@ class Site:
             if has == had and spec.dataset not in event.renewed:
                 continue
             if not had <= has:
-                self._outbox.append(Noted(f"job {spec.id} stops here: {context.refusal(spec)}"))
+                self._outbox.append(LogMessage(f"job {spec.id} stops here: {context.refusal(spec)}"))
             for part in (spec,) if region is None else (spec, region.job):
                 if not had <= has:
                     self._outbox.append(job.ReleaseTrainer(part, is_paused=True))
@@ -941,7 +941,7 @@ class Site:
         writes = self.code_permission.decide(event.digest, self.wall_s(now), is_approved=event.is_approved)
         self._outbox.append(Persist(writes))
         word = "approved" if event.is_approved else "revoked"
-        self._outbox.append(Noted(f"code {event.digest.hex()} is {word} by the operator"))
+        self._outbox.append(LogMessage(f"code {event.digest.hex()} is {word} by the operator"))
         self._approval_changed(event.digest, now)
         self._outbox.append(Resolved(event.token, ("",)))
 
@@ -963,7 +963,7 @@ class Site:
         for digest in self._count_reviews():
             names = ", ".join(sorted(self.code_permission.reviewed.get(digest, {}).values()))
             state = f"is signed by the reviewers {names}" if names else "lacks signatures now"
-            self._outbox.append(Noted(f"code {digest.hex()} {state}"))
+            self._outbox.append(LogMessage(f"code {digest.hex()} {state}"))
             self._approval_changed(digest, now)
 
     def _approval_changed(self, digest: Digest, now: float) -> None:
@@ -1012,7 +1012,7 @@ class Site:
                 case job.VersionsChanged():
                     self.site_blobs.update_models(now)
                 case job.Finished():
-                    self._outbox.append(Noted(_job_summary(effect)))
+                    self._outbox.append(LogMessage(_job_summary(effect)))
                     self.site_blobs.update_models(now)
                 case job.Doubt(site) if site == self.me:
                     self._members.inbound.network_changed(now)  # can others call this site?
@@ -1023,7 +1023,7 @@ class Site:
                 case _:
                     self._outbox.append(effect)  # the driver carries it out as it is
         for site in doubted:  # last, because membership changes cause further job events
-            self._members.step(swim_events.Doubted(site), now)
+            self._members.step(swim_events.ProbeRequested(site), now)
 
 
 def _is_unsaved(effect: Persist) -> bool:

@@ -20,7 +20,7 @@ from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.catalog_documents import Body, Document, ModelVersion
 from agent.wire.installer_messages import Journal
 from agent.wire.limits import BLOB_BYTES_MAX
-from agent.wire.membership_records import Address, Comparison, Device, Endpoint, Passport
+from agent.wire.membership_records import Address, CertificateChain, Comparison, Device, Endpoint
 from agent.wire.mesh_calls import Call, Reply
 from agent.wire.placement_messages import DemandCounted, HostFound, NoHostFound
 
@@ -78,7 +78,7 @@ class NetworkChanged(Struct):
     """See ``SiteRecord``; None: unchanged."""
 
 
-class HomesChanged(Struct):
+class HomeRelaysChanged(Struct):
     """This site is connected to these homes now."""
 
     homes: tuple[SiteId, ...]
@@ -195,7 +195,7 @@ class CodeDecided(Struct):
     is_approved: bool
 
 
-class WitnessesHeard(Struct):
+class RevocationsRestored(Struct):
     """A restored site has got back its revocations, or goes on without them."""
 
 
@@ -292,7 +292,7 @@ class Compared(Struct):
     reason: str = ""
 
 
-class LookedBack(Struct):
+class BackComparisonEnded(Struct):
     """This site has ended its comparison with the version that it left in a rollout."""
 
     model: str
@@ -310,7 +310,7 @@ class Recertified(Struct):
     """This site's certificate was renewed; the new one is on disk."""
 
     identity: Identity
-    passport: Passport
+    passport: CertificateChain
 
 
 class SyncRequested(Struct):
@@ -351,7 +351,7 @@ SiteEvent = (
     | ModelReleased
     | ModelOverridden
     | CodeDecided
-    | WitnessesHeard
+    | RevocationsRestored
     | WorkerUp
     | WorkerDown
     | LoadMeasured
@@ -366,17 +366,17 @@ SiteEvent = (
     | SyncRequested
     | StopAnnounced
     | LeaveRequested
-    | swim.Heard
+    | swim.GossipReceived
     | swim.SendFailed
     | swim.PortRefused
     | swim.LoopLagged
-    | swim.Doubted
-    | HomesChanged
+    | swim.ProbeRequested
+    | HomeRelaysChanged
     | Reconfigured
     | SettingsRead
     | SettingsProgressed
     | Compared
-    | LookedBack
+    | BackComparisonEnded
     | job.Persisted
     | Woke
 )
@@ -411,7 +411,7 @@ class PauseFetch(Struct):
     digest: Digest
 
 
-class Judged(Struct):
+class AccuracyRequirement(Struct):
     """The accuracy that a model version must reach on one of this site's hold-out data sets."""
 
     holdout: str
@@ -436,7 +436,7 @@ class LoadModel(Struct):
 
     key: bytes
     version: ModelVersion
-    judged: Judged | None = None
+    judged: AccuracyRequirement | None = None
 
 
 class UnloadModel(Struct):
@@ -486,7 +486,7 @@ class ReviewsChanged(Struct):
     """The signatures that approve code here may have changed: write that to the audit log."""
 
 
-class Noted(Struct):
+class LogMessage(Struct):
     """A line for the operator's log."""
 
     text: str
@@ -531,7 +531,7 @@ SiteEffect = (
     | GatewayChanged
     | MemberMoved
     | Resolved
-    | Noted
+    | LogMessage
     | TrustChanged
     | ReviewsChanged
     | MeshLeft

@@ -26,10 +26,10 @@ from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.events import LocalChanged
 from agent.logic.membership.member import Member
 from agent.logic.membership.swim import Swim
-from agent.logic.site.models.blob_search import Leads
+from agent.logic.site.models.blob_search import LocationHints
 from agent.logic.site.models.model_and_blob_reconciliation import SiteBlobs
 from agent.logic.site.restored_state import Program
-from agent.logic.site.site_events_and_effects import Noted, OrderInstaller, Persist, ReportHealth, SiteEffect
+from agent.logic.site.site_events_and_effects import LogMessage, OrderInstaller, Persist, ReportHealth, SiteEffect
 from agent.logic.site.transfer_hours import TransferHours
 from agent.logic.upgrades.maintenance_windows import ALWAYS, MaintenanceWindows
 from agent.logic.upgrades.model_requests import RequestsByModel
@@ -42,7 +42,7 @@ from agent.logic.upgrades.release_rollout import (
     MEMBERS_PER_S,
     Neighbour,
     Overtaking,
-    ReleasePart,
+    ReleaseRollout,
     is_newer,
     is_restarting,
     neighbours,
@@ -52,7 +52,7 @@ from agent.logic.upgrades.release_rollout import (
 from agent.wire.catalog_documents import RELEASE, Build, Document, Key, Release
 from agent.wire.installer_messages import ORDER_S_MAX, Journal, Phase
 from agent.wire.limits import INVENTORY_MAX
-from agent.wire.membership_records import Gate, RolloutProgress, Stage
+from agent.wire.membership_records import FailedCheck, RolloutProgress, Stage
 from agent.wire.messagepack_codec import AtMost, Length, omitted, pack, unpack
 
 PROGRAM = "atoll"
@@ -72,7 +72,7 @@ class UpgradeState(Struct):
 
     attempt: Annotated[bytes, AtMost(8)] = b""
     stage: Stage = Stage.WAITING
-    gate: Gate = Gate.NONE
+    gate: FailedCheck = FailedCheck.NONE
     reason: Annotated[str, AtMost(400)] = ""
     served: Annotated[tuple[Annotated[bytes, Length(8)], ...], AtMost(INVENTORY_MAX)] = ()
     """Keys of the models that were ready when its turn came."""
@@ -113,7 +113,7 @@ class SiteUpgrade:
         self._windows, self._wall_s = windows, wall_s
         self._only: str | None = None
         self._stored = _restored(stored)
-        self.part: ReleasePart | None = None
+        self.part: ReleaseRollout | None = None
         self._peers: dict[SiteId, RolloutPeer] = {}
         """The other sites that take part, as of the last check."""
         self._silent_since: dict[SiteId, float] = {}
@@ -196,7 +196,7 @@ class SiteUpgrade:
         self._check_at = min(self._check_at, now)
 
     def allow(self, only: str | None, now: float) -> None:
-        """Take ``UpgradesPart.only``.
+        """Take ``UpgradesSection.only``.
 
         The installer enforces it; without consent this site asks it for nothing, and holds up no wave.
         """
@@ -264,17 +264,17 @@ class SiteUpgrade:
         pause_s = max(_pause_s(part.state.stage), len(self._swim.members()) / MEMBERS_PER_S)
         self._check_at = min(self._check_at, now + pause_s)
 
-    def _part_of(self, release: Release, now: float) -> ReleasePart:
+    def _part_of(self, release: Release, now: float) -> ReleaseRollout:
         id_ = release_id(release)
         if self.part is None or self.part.id != id_:
             memory = self._stored if self._stored.attempt == id_ else UpgradeState()
             state = RolloutState(memory.stage, memory.gate, memory.reason, observation=memory.observation)
-            self.part = ReleasePart(self._me, id_, release.version, state)
+            self.part = ReleaseRollout(self._me, id_, release.version, state)
             self._known_at, self._ordered_at, self._fetch_at = now, NEVER, now
             self._overtaking = Overtaking()
         return self.part
 
-    def _here(self, part: ReleasePart, release: Release, now: float) -> LocalVersion:
+    def _here(self, part: ReleaseRollout, release: Release, now: float) -> LocalVersion:
         """The state of the release at this site."""
         is_done = (self._program.version == release.version) != release.is_withdrawn
         is_exempt = release.is_withdrawn or (is_done and part.state.stage is not Stage.TRYING)
@@ -322,7 +322,7 @@ class SiteUpgrade:
             return ""
         return "it has no version to go back to: install the package of the former version by hand"
 
-    def _why_held_back(self, part: ReleasePart, release: Release, now: float) -> str:
+    def _why_held_back(self, part: ReleaseRollout, release: Release, now: float) -> str:
         """Why this site does not begin although its wave has."""
         if self._journal is not None and not self._journal.is_settled:
             return f"the installer has not finished with version {self._journal.version}"
@@ -337,7 +337,7 @@ class SiteUpgrade:
             return "it measures how fast the present version responds"
         return self._why_needed(part, release, now)
 
-    def _why_needed(self, part: ReleasePart, release: Release, now: float) -> str:
+    def _why_needed(self, part: ReleaseRollout, release: Release, now: float) -> str:
         """Return why the other sites that serve the same models cannot do without this site now."""
         if not part.has_turn:
             self._overtaking.reset()
@@ -369,7 +369,7 @@ class SiteUpgrade:
             return f"it hears {alive} of {self._stored.met} sites"
         return ""
 
-    def _remember(self, part: ReleasePart, before: RolloutState) -> None:
+    def _remember(self, part: ReleaseRollout, before: RolloutState) -> None:
         """Store the new state before anything follows from it."""
         state = part.state
         memory = replace(self._stored, attempt=part.id, stage=state.stage, gate=state.gate, reason=state.reason)
@@ -383,13 +383,13 @@ class SiteUpgrade:
         self._store(memory, part)
         why = f": {state.reason}" if state.reason else ""
         text = f"upgrade to {part.version}: this site is {state.stage.name.lower()}{why}"
-        self._emit(Noted(text, state.stage in GONE_BACK))
+        self._emit(LogMessage(text, state.stage in GONE_BACK))
 
-    def _store(self, memory: UpgradeState, part: ReleasePart) -> None:
+    def _store(self, memory: UpgradeState, part: ReleaseRollout) -> None:
         self._stored = replace(memory, observation=part.to_store)
         self._emit(Persist((Put("meta", {"key": MEMORY_KEY, "value": pack(self._stored)}),)))
 
-    def _act(self, part: ReleasePart, document: Document, release: Release, now: float) -> None:
+    def _act(self, part: ReleaseRollout, document: Document, release: Release, now: float) -> None:
         """Ask the installer for what has been decided, once in each run of the agent."""
         if self._ordered_at != NEVER or self._journal is None:
             return
@@ -416,7 +416,7 @@ class SiteUpgrade:
         origins = [SiteId(release.source)] if release.source else []
         fetchers = [site for wave in self.planned_waves(release, self._peers) for site in wave]
         fetchers += [site for site, peer in self._peers.items() if peer.trial and peer.trial.waits_for_window]
-        leads = Leads((), origins, lambda: have, fetchers)
+        leads = LocationHints((), origins, lambda: have, fetchers)
         self._site_blobs.search.find(
             Digest(build.manifest), leads, build.bytes, lambda at: self._waits_for_hours(release, at)
         )

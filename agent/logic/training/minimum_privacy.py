@@ -30,7 +30,7 @@ def _trusts_fewer(old: int, new: int) -> bool:
     return new > old or new == 0 < old
 
 
-class PrivacyFloor(Struct):
+class MinimumPrivacy(Struct):
     """The minimum privacy level that a job must have to use the dataset. See docs/train/private-training.md."""
 
     secure_sum: bool = setting(False, DELEGATED, stricter=_demands_more)
@@ -70,10 +70,10 @@ class PrivacyFloor(Struct):
     @property
     def is_set(self) -> bool:
         """Whether it demands anything."""
-        return self != PrivacyFloor(delta=self.delta)
+        return self != MinimumPrivacy(delta=self.delta)
 
 
-def grouping_refusal(column: str, person: str, floor: PrivacyFloor, option: str, *, is_reviewed: bool = False) -> str:
+def grouping_refusal(column: str, person: str, floor: MinimumPrivacy, option: str, *, is_reviewed: bool = False) -> str:
     """Why noise may not protect the groups of ``column``, or single rows if it is empty; empty if it may.
 
     The number of groups leaves without noise, and their keys decide which rows are held out. An author who may choose
@@ -87,7 +87,7 @@ def grouping_refusal(column: str, person: str, floor: PrivacyFloor, option: str,
     return ""
 
 
-def floor_refusal(job: Job, floor: PrivacyFloor, person: str = "") -> str:
+def floor_refusal(job: Job, floor: MinimumPrivacy, person: str = "") -> str:
     """Why the job is below the floor, with the keys that it needs; empty if it is not.
 
     ``person``: the data set's setting. Whether enough of the budget is left is for the ledger to say.
@@ -118,7 +118,7 @@ def floor_refusal(job: Job, floor: PrivacyFloor, person: str = "") -> str:
     return f"the operator allows dataset '{job.dataset}' only to jobs with {' and '.join(needed)}"
 
 
-def _sharing_refusal(job: Job, floor: PrivacyFloor) -> str:
+def _sharing_refusal(job: Job, floor: MinimumPrivacy) -> str:
     """Return why this site refuses to add only a share of the noise; empty if it does not refuse.
 
     Adding only a share means trusting the other sites, which only the operator can decide, and not the job's author.

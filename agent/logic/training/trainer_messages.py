@@ -307,8 +307,8 @@ class RowCheckRequest(Struct):
     """Instead of ``LoadRequest``: fail if the code cannot use some row, and name it; answered by ``Written``."""
 
 
-class RowTrialRequest(Struct):
-    """Instead of ``LoadRequest``: count the rows on which the code fails; answered by ``RowTrialReply``."""
+class RowDryRunRequest(Struct):
+    """Instead of ``LoadRequest``: count the rows on which the code fails; answered by ``RowDryRunReply``."""
 
     rows_max: Counter
 
@@ -387,7 +387,7 @@ class UseReply(Struct):
     """It has taken all columns at once, as ``dict(table)`` does."""
 
 
-class RowTrialReply(Struct):
+class RowDryRunReply(Struct):
     """Exact numbers about the training rows, for this site's operator alone."""
 
     rows: Counter
@@ -618,7 +618,7 @@ TO_TRAINER = Tagged(
         11: LoadCheckRequest,
         12: ServeRequest,
         13: RowCheckRequest,
-        14: RowTrialRequest,
+        14: RowDryRunRequest,
         15: InputOrderRequest,
         20: ShardRequest,
         30: InputsRequest,
@@ -637,7 +637,7 @@ FROM_TRAINER = Tagged(
         9: CheckReply,
         10: UseReply,
         11: LoadCheckReply,
-        14: RowTrialReply,
+        14: RowDryRunReply,
         15: InputOrderReply,
         30: InputsReply,
     }

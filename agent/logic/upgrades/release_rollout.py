@@ -22,7 +22,7 @@ from agent.logic.identity.certificates import Identity
 from agent.logic.membership.member import Member
 from agent.logic.upgrades.maintenance_windows import ClosedUntil, MaintenanceWindows
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, Release, Rollout
-from agent.wire.membership_records import Gate, RolloutProgress, Stage
+from agent.wire.membership_records import FailedCheck, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
 
 SHARE_DOWN_MAX = 0.1
@@ -71,13 +71,13 @@ def consent_to(version: str, package: bytes | None) -> str:
 
 
 def why_no_consent(version: str, package: bytes | None, only: str | None) -> str:
-    """Why the site's operator does not allow this change; empty if they do. ``only``: see ``UpgradesPart``."""
+    """Why the site's operator does not allow this change; empty if they do. ``only``: see ``UpgradesSection``."""
     if only in (None, needed := consent_to(version, package)):
         return ""
     return f'it waits for its operator, who can allow this with consent = "{needed}" in [upgrades]'
 
 
-class ReleasePart(SiteRollout):
+class ReleaseRollout(SiteRollout):
     """This site's state machine for one release."""
 
     DEFAULT_RATIO = RESTART_P99_RATIO_MAX
@@ -128,8 +128,8 @@ class ReleasePart(SiteRollout):
             return self._next_after_start(terms, peers, here, now)
         return super()._next_state(terms, peers, here, now)
 
-    def _failed_at(self, name: str, gate: Gate) -> str:
-        if gate is Gate.REFUSED:
+    def _failed_at(self, name: str, gate: FailedCheck) -> str:
+        if gate is FailedCheck.REFUSED:
             return f"at {name} it was refused or is not healthy: `atoll status {name}` says why"
         return super()._failed_at(name, gate)
 
@@ -151,16 +151,16 @@ class ReleasePart(SiteRollout):
     def _judges_requests(self) -> bool:
         return self.state.stage is Stage.TRYING and self.observer.is_running
 
-    def _gate(self, terms: Rollout, here: LocalVersion) -> tuple[Gate, str]:
+    def _gate(self, terms: Rollout, here: LocalVersion) -> tuple[FailedCheck, str]:
         if self.state.stage is Stage.PASSED:
-            return Gate.NONE, ""
+            return FailedCheck.NONE, ""
         if here.state in ("refused", "crashed") or not self._judges_requests:
             return super()._gate(terms, here)
         relaxed = limits(terms, self.counts, here.former)
         gate, reason = evaluate_gates(relaxed, self.counts, here.former)
-        if gate is Gate.ERRORS and relaxed.error_rate_max != terms.error_rate_max:
+        if gate is FailedCheck.ERRORS and relaxed.error_rate_max != terms.error_rate_max:
             reason += f", which is {terms.error_rate_max:.2%} more than failed before"
-        if gate is Gate.ERRORS and self.failed_models:
+        if gate is FailedCheck.ERRORS and self.failed_models:
             reason += f"; most errors are of {self.failed_models}"
         return gate, reason
 

@@ -17,7 +17,7 @@ from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.wire.catalog_documents import Document, FleetSettings
 from agent.wire.documents.kinds import BODIES
 from agent.wire.limits import SETTINGS_PER_SITE_MAX, SETTINGS_PROGRESS_BYTES
-from agent.wire.membership_records import Condition, Gate, RolloutProgress, Stage
+from agent.wire.membership_records import Condition, FailedCheck, RolloutProgress, Stage
 from agent.wire.messagepack_codec import AtMost, omitted
 
 STARTS_MAX = 3
@@ -40,13 +40,13 @@ _MEASURED = {
 class Outcome(Struct):
     """How far this site is with one attempt.
 
-    ``Stage.UNABLE`` with ``Gate.REFUSED``: it refuses the document; without a gate: that changes nothing here.
+    ``Stage.UNABLE`` with ``FailedCheck.REFUSED``: it refuses the document; without a gate: that changes nothing here.
     """
 
     name: str
     id: bytes
     stage: Stage = Stage.WAITING
-    gate: Gate = Gate.NONE
+    gate: FailedCheck = FailedCheck.NONE
     reason: Annotated[str, AtMost(REASON_CHARS_MAX)] = ""
     observation: Observation = omitted(NO_OBSERVATION)
 
@@ -68,7 +68,7 @@ class Baseline(Struct):
     """The models whose requests count neither here nor against the change."""
 
 
-class Trial(Struct):
+class PendingChange(Struct):
     """The one change that is in effect and has not passed yet."""
 
     name: str
@@ -86,7 +86,7 @@ class SettingsState(Struct):
 
     kept: tuple[Document, ...] = ()
     """The documents that have passed here, which may be older than those in the catalog."""
-    trial: Trial | None = None
+    trial: PendingChange | None = None
     outcomes: tuple[Outcome, ...] = ()
     aside: tuple[Document, ...] = ()
     """Documents that had passed, until the agent did not start; they are tried again one by one."""
@@ -133,7 +133,7 @@ def without(documents: Iterable[Document], name: str) -> tuple[Document, ...]:
     return tuple(document for document in documents if body_of(document).name != name)
 
 
-def gone_back(state: SettingsState, reason: str, gate: Gate = Gate.REFUSED) -> SettingsState:
+def gone_back(state: SettingsState, reason: str, gate: FailedCheck = FailedCheck.REFUSED) -> SettingsState:
     """Return the state after the change under way has failed; that attempt never begins again here."""
     if (trial := state.trial) is None:
         return state
@@ -149,7 +149,7 @@ def at_start(state: SettingsState) -> SettingsState:
         return replace(state, unfinished_starts=state.unfinished_starts + 1) if state.kept else state
     if trial.starts >= STARTS_MAX:
         why = f"the agent started {STARTS_MAX} times with the change, and never ran for long enough"
-        return gone_back(state, why, Gate.CRASH)
+        return gone_back(state, why, FailedCheck.CRASH)
     return replace(state, trial=replace(trial, starts=trial.starts + 1))
 
 
@@ -186,7 +186,7 @@ def reported(progress: bytes, id_: bytes) -> RolloutProgress | None:
             if stage in GONE_ON:
                 return RolloutProgress(id_, stage, measured=int(_MEASURED.get(flags & ~_MASK, 0)))
             number = flags >> _GATE_SHIFT & _MASK
-            gate = Gate(number) if number < len(Gate) else Gate.NONE
+            gate = FailedCheck(number) if number < len(FailedCheck) else FailedCheck.NONE
             is_up, has_window = bool(flags >> _UP_SHIFT & 1), bool(flags >> _WINDOW_SHIFT)
             is_held = stage is Stage.TRYING and number << _GATE_SHIFT == _HELD
             return RolloutProgress(id_, stage, gate=gate, is_up=is_up, has_window=has_window, is_held=is_held)

@@ -48,7 +48,7 @@ class Unpacked:
 
 
 @dataclass(frozen=True, slots=True)
-class BackOrdered:
+class RollbackOrdered:
     """The former version is to come back."""
 
     attempt: bytes
@@ -70,7 +70,7 @@ class Observed:
     """Changes when the machine starts; empty: unknown."""
 
 
-SwitchEvent = Started | Unpacked | BackOrdered | Observed
+SwitchEvent = Started | Unpacked | RollbackOrdered | Observed
 
 
 # --- effects -------------------------------------------------------------------------------------
@@ -145,7 +145,7 @@ class VersionSwitch:
                     further_removed=self.journal.further_removed,
                 )
                 return [StoreJournal(self.journal), *self._switch(now)]
-            case BackOrdered():
+            case RollbackOrdered():
                 assert self.journal.is_settled, "one change at a time"
                 self.journal = replace(self.journal, attempt=event.attempt, signed_ms=event.signed_ms)
                 return self._go_back(event.reason)

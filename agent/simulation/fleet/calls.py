@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from agent.foundation.link_limits import link_limit_s
-from agent.logic.site.mesh.connection_planning import DIRECT, Way
+from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPath
 from agent.simulation.fleet.host import Host, Process
 from agent.simulation.fleet.links import Links
 from agent.simulation.fleet.scenario import (
@@ -114,7 +114,7 @@ class Calls:
             planner.failed(target.id)
         self._clock.call_at(now + CONNECT_TIMEOUT_S, self._fail, exchange)
 
-    def _works(self, caller: Host, target: Host, way: Way) -> bool:
+    def _works(self, caller: Host, target: Host, way: ConnectionPath) -> bool:
         if not self._links.passes(caller, target):
             return False
         if way.via is None:
@@ -127,7 +127,7 @@ class Calls:
             return is_guest or target.router is None
         return way.kind == "reversed" and is_guest and caller.router is None
 
-    def _shake_hands(self, exchange: Exchange, target: Host, way: Way, after_s: float) -> None:
+    def _shake_hands(self, exchange: Exchange, target: Host, way: ConnectionPath, after_s: float) -> None:
         caller, far = exchange.caller, target.process
         assert far is not None, "the way works"
         via = None if way.via in (None, caller.host.id) else self._links.hosts[way.via]

@@ -7,10 +7,10 @@ from typing import Final, NamedTuple
 
 from agent.foundation.ids import SiteId
 from agent.logic.identity.gossip_encryption import FORWARD_BYTES, FORWARDS_MAX
-from agent.logic.membership.events import Heard, SendGossip
+from agent.logic.membership.events import GossipReceived, SendGossip
 from agent.logic.membership.gossip_paths import Hop
-from agent.logic.membership.home_relay_selection import HomeSelection
-from agent.logic.site.site_events_and_effects import HomesChanged
+from agent.logic.membership.home_relay_selection import HomeRelaySelection
+from agent.logic.site.site_events_and_effects import HomeRelaysChanged
 from agent.simulation.fleet.calls import Calls, Exchange
 from agent.simulation.fleet.host import Process
 from agent.simulation.fleet.links import Links
@@ -35,10 +35,10 @@ class _Packet(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Ways:
+class _GossipState:
     """What one process keeps for gossip besides its machine."""
 
-    selection: HomeSelection
+    selection: HomeRelaySelection
     epochs: dict[SiteId, int] = field(default_factory=dict)
     """Boot epochs of senders that are newer than their records here."""
     stays: dict[SiteId, object] = field(default_factory=dict)
@@ -53,12 +53,12 @@ class Gossip:
     def __init__(self, links: Links, calls: Calls) -> None:
         """Start without sites."""
         self._links, self._calls, self._clock = links, calls, links.clock
-        self._ways: dict[Process, _Ways] = {}
+        self._ways: dict[Process, _GossipState] = {}
 
     def started(self, process: Process) -> None:
         """Open the sockets of a new process."""
         rng = Random(self._links.rng.getrandbits(64))  # noqa: S311 - reproducible on purpose
-        self._ways[process] = _Ways(HomeSelection(rng, is_metered=False))
+        self._ways[process] = _GossipState(HomeRelaySelection(rng, is_metered=False))
         process.site.gossip_paths.versions = frozenset((4,))
         process.later(REST_S, self._look_regularly, process)
 
@@ -126,7 +126,7 @@ class Gossip:
         if (epoch := sender.site.swim.record.boot_epoch) > member.record.boot_epoch:
             self._ways[process].epochs[name] = epoch
         site.gossip_paths.heard(name, by, packet.message, now)
-        process.feed(Heard(name, packet.message))
+        process.feed(GossipReceived(name, packet.message))
 
     # --- homes -----------------------------------------------------------------------------------
     def _look_regularly(self, process: Process) -> None:
@@ -151,7 +151,7 @@ class Gossip:
             exchange = Exchange(process, self._links.hosts[new], "homes", 0, self._take_guest, ended)
             self._calls.begin(exchange, SOCKET_TIMEOUT_S, is_pooled=False)
         if homes != site.swim.record.homes:
-            process.feed(HomesChanged(homes))
+            process.feed(HomeRelaysChanged(homes))
 
     def _take_guest(self, home: Process, exchange: Exchange) -> None:
         guests = self._ways[home].guests

@@ -21,7 +21,7 @@ from agent.simulation.fleet.scenario import EVENT_S, FleetScenario
 from agent.simulation.nat import Router
 from agent.simulation.network import Network
 from agent.wire.catalog_documents import Document
-from agent.wire.membership_records import Endpoint, Gate, Stage
+from agent.wire.membership_records import Endpoint, FailedCheck, Stage
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import unpack
 
@@ -73,7 +73,10 @@ class Host:
             peers=self.peers,
             documents=tuple(unpack(Document, row["document"]) for row in tables["documents"]),
             rollouts={
-                row["model"]: (row["rollout"], RolloutState(Stage(row["stage"]), Gate(row["gate"]), row["reason"]))
+                row["model"]: (
+                    row["rollout"],
+                    RolloutState(Stage(row["stage"]), FailedCheck(row["gate"]), row["reason"]),
+                )
                 for row in tables[ROLLOUTS]
             },
             blobs=frozenset(self.blobs),

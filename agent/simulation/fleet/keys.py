@@ -26,7 +26,7 @@ from agent.logic.identity.trust_log_entries import Genesis
 from agent.logic.identity.trust_log_signing import sign_entry
 from agent.simulation.fleet.scenario import PASSPORT_S, SIGNATURE_S
 from agent.wire.catalog_documents import Body, Document, Stamp
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 
 BEGIN: Final = datetime(2026, 5, 1, 12, 0, tzinfo=UTC)
 """The date at virtual time 0."""
@@ -38,7 +38,7 @@ class SiteKeys(NamedTuple):
     """What a site has in its identity folder."""
 
     private: Ed25519PrivateKey
-    passport: Passport
+    passport: CertificateChain
     identity: Identity
 
 
@@ -70,7 +70,7 @@ class ClusterKeys:
         private = self._key()
         claims = Claims(self._cluster, name, region, "edge", "DE", ("member",), self._entropy(32))
         leaf = issue_site(self._issuer, private.public_key(), claims, BEGIN)
-        passport = Passport((leaf, self._issuer.certificate))
+        passport = CertificateChain((leaf, self._issuer.certificate))
         identity = self._read_passport(passport, self._root.certificate)
         self._identities[identity.site] = identity
         return SiteKeys(private, passport, identity)
@@ -78,7 +78,7 @@ class ClusterKeys:
     def open(self, keys: SiteKeys, pay: Callable[[float], None]) -> tuple[TrustLog, KnownIdentities, SiteSigner]:
         """What a starting site builds from its keys; ``pay`` gets the CPU seconds of each check."""
 
-        def read(passport: Passport, root: bytes) -> Identity:
+        def read(passport: CertificateChain, root: bytes) -> Identity:
             pay(PASSPORT_S)
             return self._read_passport(passport, root)
 

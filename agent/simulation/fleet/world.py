@@ -28,7 +28,7 @@ from agent.simulation.fleet.work import Work
 from agent.simulation.membership_world import StatementCache
 from agent.simulation.nat import PORT, Router
 from agent.wire.catalog_documents import Body
-from agent.wire.membership_records import Closed, Endpoint, Signed
+from agent.wire.membership_records import Endpoint, InboundBlock, Signed
 from agent.wire.mesh_calls import CALLS, REPLIES, Call, DialBack, DialedBack, Introduction, Push, Reply, SyncRequest
 
 DATASET: Final = "data"
@@ -194,7 +194,7 @@ class Fleet:
             case events.SendReply(call, reply):
                 if (exchange := self._unanswered.pop(call, None)) is not None:
                     self.calls.answer(exchange, reply, len(REPLIES.pack(reply)))
-            case events.Noted(text):
+            case events.LogMessage(text):
                 self._note_death(process, text)
             case events.FetchBlob():
                 process.later(0.0, self.work.fetch, process, effect)
@@ -245,7 +245,7 @@ class Fleet:
         """Try a new direct connection to the caller, as the daemon does."""
 
         def ended(is_open: object) -> None:
-            closed = 0 if is_open else int(Closed.MESH | Closed.DATA)
+            closed = 0 if is_open else int(InboundBlock.MESH | InboundBlock.DATA)
             self.calls.answer(asked, DialedBack(closed, ""), 0)
 
         caller = asked.caller.host

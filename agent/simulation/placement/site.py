@@ -1,8 +1,8 @@
-"""One simulated site: the real machine, and the ``Surroundings`` that it reads."""
+"""One simulated site: the real machine, and the ``Environment`` that it reads."""
 
 from collections.abc import Collection, Iterable, Mapping
 
-from agent.features.demand.logic.environment import CopyStage, Label, Neighbor, Terms
+from agent.features.demand.logic.environment import CopyStage, Label, Neighbor, ScalingSpec
 from agent.features.demand.logic.machine import DemandPlacement
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -14,7 +14,7 @@ from agent.simulation.placement.topology import SiteSpec
 class SimulatedSite:
     """Knows its own copies at once, and those of others by gossip. A copy that is given up loses its files."""
 
-    def __init__(self, spec: SiteSpec, terms: Mapping[str, Terms], gossip: Gossip) -> None:
+    def __init__(self, spec: SiteSpec, terms: Mapping[str, ScalingSpec], gossip: Gossip) -> None:
         self.spec = spec
         self.me = spec.site
         self.terms = terms

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple, assert_never
 
-from agent.features.demand.logic.environment import Terms
-from agent.features.demand.logic.events import Answered, Called, Effect, Event, GiveUp, Respond, Send, Take
+from agent.features.demand.logic.environment import ScalingSpec
+from agent.features.demand.logic.events import Answered, Called, Effect, Event, EvictReplica, LoadReplica, Respond, Send
 from agent.features.demand.logic.machine import DECIDE_EVERY_S
 from agent.features.demand.logic.replica_count import PROMISE_S
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -41,14 +41,14 @@ class Move(NamedTuple):
 
     at: float
     site_name: str
-    effect: Take | GiveUp
+    effect: LoadReplica | EvictReplica
 
 
 class PlacementWorld:
     """One run, which its arguments determine."""
 
     def __init__(
-        self, specs: Sequence[SiteSpec], terms: Mapping[str, Terms], workload: Workload, step_s: float, seed: int
+        self, specs: Sequence[SiteSpec], terms: Mapping[str, ScalingSpec], workload: Workload, step_s: float, seed: int
     ) -> None:
         self.now = 0.0
         self.terms = dict(terms)
@@ -79,7 +79,7 @@ class PlacementWorld:
         self.now = end
 
     # --- what happens to the fleet ---------------------------------------------------------------
-    def deploy(self, model: str, terms: Terms) -> None:
+    def deploy(self, model: str, terms: ScalingSpec) -> None:
         """Begin or change a deployment."""
         self.terms[model] = terms
         self._assign_coordinators()
@@ -137,10 +137,10 @@ class PlacementWorld:
                 self._after(site.spec.rtt_s(self.sites[effect.site].spec) / 2, partial(self._deliver, site, effect))
             case Respond():
                 self._reply(site, effect)
-            case Take():
+            case LoadReplica():
                 self.moves.append(Move(self.now, site.spec.name, effect))
                 self._fetch(site, effect.model)
-            case GiveUp():
+            case EvictReplica():
                 self.moves.append(Move(self.now, site.spec.name, effect))
                 self._unload(site, effect.model)
             case HostFound() | NoHostFound():

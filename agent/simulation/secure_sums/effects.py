@@ -15,7 +15,7 @@ from agent.logic.training.update_ranges import parts_of
 from agent.simulation.job_checks import carried_of, mean_of, named, summed_metrics
 from agent.simulation.job_site import FleetAccess, JobSite
 from agent.simulation.job_site_effects import SimulatedEffects, carries
-from agent.simulation.secure_sums.malicious_aggregator import Liar
+from agent.simulation.secure_sums.malicious_aggregator import MaliciousAggregator
 from agent.wire.mesh_calls import NoticeReply, Offer
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import MaskedVector, SumCohort
@@ -33,7 +33,7 @@ class SimulatedSums:
     def __init__(self, fleet: FleetAccess, effects: SimulatedEffects) -> None:
         """``effects`` holds the blobs."""
         self._fleet, self._effects = fleet, effects
-        self._liar = Liar(fleet)
+        self._liar = MaliciousAggregator(fleet)
 
     def watch(self, site: JobSite, effect: JobEffect) -> None:
         """Look at an effect that is carried out in a job with secure sums."""

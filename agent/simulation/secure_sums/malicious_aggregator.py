@@ -13,19 +13,19 @@ from agent.simulation.job_site import JOB, FleetAccess, JobSite
 from agent.simulation.job_site_effects import SimulatedContext
 from agent.wire.secure_sum_messages import (
     MaskedVector,
-    MaskWanted,
+    MaskRequest,
     SharesReleased,
-    SharesWanted,
-    SignatureWanted,
+    SharesRequest,
+    SignatureRequest,
     SumCall,
     SumCohort,
     SurvivorsSigned,
 )
 
-_WAITS_FOR: dict[str, type[SignatureWanted | SharesReleased]] = {
-    "cohort": SignatureWanted,
-    "split": SignatureWanted,
-    "few": SignatureWanted,
+_WAITS_FOR: dict[str, type[SignatureRequest | SharesReleased]] = {
+    "cohort": SignatureRequest,
+    "split": SignatureRequest,
+    "few": SignatureRequest,
     "restart": SharesReleased,
     "backup": SharesReleased,
 }
@@ -34,7 +34,7 @@ ANSWER_S = 0.3
 """Time that a liar gives the sites."""
 
 
-class Liar:
+class MaliciousAggregator:
     """Calls sites in the aggregator's name beside the aggregator itself, once for each cohort.
 
     It sees every message, and has the key of one site of the cohort, which signs anything.
@@ -44,7 +44,7 @@ class Liar:
         self._fleet = fleet
         self._signatures: deque[SurvivorsSigned] = deque(maxlen=SIGNATURES_KEPT)
         self._lied: set[SumCohort] = set()
-        self._last: tuple[JobSite, SignatureWanted | SharesWanted] | None = None
+        self._last: tuple[JobSite, SignatureRequest | SharesRequest] | None = None
         self._backups: dict[int, Any] = {}
         self._calls = count(-1, -1)
 
@@ -55,7 +55,7 @@ class Liar:
             self._signatures.append(message)
         elif isinstance(message, MaskedVector) and lie == "backup":
             self._backups[site.index] = site.disk["meta"][SUM_KEY + JOB,]
-        elif isinstance(message, SignatureWanted | SharesWanted):
+        elif isinstance(message, SignatureRequest | SharesRequest):
             self._last = site, message
         if lie and self._last is not None and isinstance(message, _WAITS_FOR[lie]):
             colluder, call = self._last
@@ -63,7 +63,7 @@ class Liar:
                 self._lied.add(call.cohort)
                 network.call_at(network.now, self._lie, colluder, call)
 
-    def _lie(self, colluder: JobSite, call: SignatureWanted | SharesWanted) -> None:
+    def _lie(self, colluder: JobSite, call: SignatureRequest | SharesRequest) -> None:
         fleet, cohort, lie = self._fleet, call.cohort, self._fleet.scenario.lie
         others = [fleet.sites[fleet.index[site_id]] for site_id in cohort.sites if site_id != colluder.id]
         # The honest machine would end the round before the lie is told.
@@ -74,7 +74,7 @@ class Liar:
                 self._restart(site, from_backup=lie == "backup")
         if lie == "cohort":
             smaller = terms_of(fleet.job).cohort(cohort.round, cohort.base, cohort.keys[1:])
-            self._call(others, MaskWanted(call.job, smaller))
+            self._call(others, MaskRequest(call.job, smaller))
         elif lie == "split":
             fleet.rng.shuffle(others)
             self._open(colluder, others[::2], call, call.survivors[:-1])
@@ -86,13 +86,13 @@ class Liar:
         self,
         colluder: JobSite,
         sites: list[JobSite],
-        call: SignatureWanted | SharesWanted,
+        call: SignatureRequest | SharesRequest,
         survivors: tuple[SiteId, ...],
     ) -> None:
         """Ask ``sites`` to sign these survivors, and then for their shares."""
         fleet, cohort = self._fleet, call.cohort
         context = SimulatedContext(fleet, colluder)
-        self._call(sites, SignatureWanted(call.job, cohort, survivors, call.tally))
+        self._call(sites, SignatureRequest(call.job, cohort, survivors, call.tally))
         for own in (key for key in cohort.keys if key.site == colluder.id):
             memory = SumMemory(OwnVector(cohort.round, cohort.base, own.key, own.weight))
             member = SumMember(colluder.id, context, terms_of(fleet.job), memory)
@@ -103,7 +103,7 @@ class Liar:
             good = tuple(
                 signature for signature in self._signatures if signers(context, cohort, survivors, (signature,))
             )
-            self._call(sites, SharesWanted(call.job, cohort, survivors, call.tally, good))
+            self._call(sites, SharesRequest(call.job, cohort, survivors, call.tally, good))
 
         fleet.network.call_at(fleet.network.now + ANSWER_S, ask_for_shares)
 

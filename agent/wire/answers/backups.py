@@ -6,7 +6,7 @@ from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
 
 
-class BackupStanding(JsonObject):
+class ConfirmedBackup(JsonObject):
     """A site's last scheduled backup that a destination has confirmed."""
 
     state: str
@@ -15,14 +15,14 @@ class BackupStanding(JsonObject):
     note: str
 
 
-class LastBackup(BackupStanding):
+class LastBackup(ConfirmedBackup):
     """The same, with the backups that the site holds for others."""
 
     holds: dict[str, float]
     """When the newest backup that it holds of each absent site was made."""
 
 
-class SiteBackup(BackupStanding):
+class SiteBackup(ConfirmedBackup):
     """The last good backup of a site."""
 
     name: str

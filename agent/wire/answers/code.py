@@ -117,18 +117,18 @@ class TriedJob(JsonObject):
     dataset: str
 
 
-class JobTrial(TriedJob, RowsVerdict):
+class CodeDryRun(TriedJob, RowsVerdict):
     """How a job's code has fared on this site's rows."""
 
     example: str
     """The first error."""
 
 
-class CodeTrials(JsonObject):
+class CodeDryRuns(JsonObject):
     """``POST /1/code/try``."""
 
     digest: str
-    jobs: list[JobTrial]
+    jobs: list[CodeDryRun]
 
 
 class MissingApproval(JsonObject):

@@ -28,7 +28,7 @@ class QualitySubject(JsonObject):
     """The start of the period."""
 
 
-class QualityFigures(QualitySubject):
+class QualityMetrics(QualitySubject):
     """How good its answers were."""
 
     labels: int
@@ -56,12 +56,12 @@ class Quality(JsonObject):
     """How good the served answers are, by the labels."""
 
     metric: str
-    versions: Sequence[QualityFigures] = ()
+    versions: Sequence[QualityMetrics] = ()
     """The newest first."""
     classes: int = 0
     alerts: Sequence[QualityAlert] = ()
     share_days_lacking: int = 0
-    history: Sequence[QualityFigures] = ()
+    history: Sequence[QualityMetrics] = ()
     shares: Mapping[str, Sequence[Sequence[float | None]]] | None = None
     """For each class, pairs of a day and its share of that day's answers."""
 
@@ -82,7 +82,7 @@ class LossAccount(JsonObject):
     obstacle: str
 
 
-class FailureFigures(JsonObject):
+class FailureMetrics(JsonObject):
     """The failures that two versions have found, and their false alarms."""
 
     served: Mapping[str, float | None]
@@ -100,7 +100,7 @@ class ComparedVersions(JsonObject):
     served: str
 
 
-class ComparisonFigures(ComparedVersions):
+class ComparisonMetrics(ComparedVersions):
     """How a comparison stands."""
 
     begun_s: float
@@ -116,17 +116,17 @@ class ComparisonFigures(ComparedVersions):
     model_labelled: int | None = None
     served_value: float | None = None
     candidate_value: float | None = None
-    failures: FailureFigures | None = None
+    failures: FailureMetrics | None = None
 
 
-class ShownComparison(ComparisonFigures):
+class ShownComparison(ComparisonMetrics):
     """A comparison with its verdict in words."""
 
     verdict: str | None
     """``comparing``, ``better``, ``not better`` or ``undecided``."""
 
 
-class DatasetFigures(JsonObject):
+class DatasetMetrics(JsonObject):
     """How learning goes on a data set."""
 
     model: str
@@ -151,7 +151,7 @@ class DatasetVersions(JsonObject):
     serving: list[str]
 
 
-class DatasetLearning(DatasetVersions, DatasetFigures):
+class DatasetLearning(DatasetVersions, DatasetMetrics):
     """A data set that collects."""
 
     residencies: Sequence[Sequence[str]] = ()

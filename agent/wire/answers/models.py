@@ -115,7 +115,7 @@ class ModelFileList(JsonObject):
     files: Sequence[FileCopies] = ()
 
 
-class RequestFigures(JsonObject):
+class RequestMetrics(JsonObject):
     """The recent requests for a version at one site. The samples are told only if the question names the model."""
 
     requests: int
@@ -129,6 +129,6 @@ class ModelRequests(JsonObject):
     """The answer to the question ``model-requests``."""
 
     models: dict[str, Any]
-    """``RequestFigures`` by ``MODEL:VERSION``. The asker checks each, so that a wrong one costs no other."""
+    """``RequestMetrics`` by ``MODEL:VERSION``. The asker checks each, so that a wrong one costs no other."""
     timed: dict[str, int] | None = None
     """If a model is named: each version's requests since the agent started. Not sent before 0.5."""

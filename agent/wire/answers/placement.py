@@ -57,7 +57,7 @@ class RegionDemand(JsonObject):
     """All its sites have told all their requests."""
 
 
-class ModelCopies(JsonObject):
+class ModelReplicas(JsonObject):
     """The copies of a model, as gossip tells them."""
 
     model: str
@@ -66,13 +66,13 @@ class ModelCopies(JsonObject):
     holders: list[str]
 
 
-class CopyList(JsonObject):
+class ReplicaList(JsonObject):
     """``GET /1/placement/copies``."""
 
-    models: list[ModelCopies]
+    models: list[ModelReplicas]
 
 
-class ModelDemand(ModelCopies):
+class ModelDemand(ModelReplicas):
     """One model in the whole fleet."""
 
     why_kept: str

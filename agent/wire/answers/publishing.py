@@ -52,7 +52,7 @@ class RefusalReason(JsonObject):
     reason: str
 
 
-class TrialResult(JsonObject):
+class ModelTestLoadResult(JsonObject):
     """``POST /1/publishing/check``: how a model has run at the site, or only why it was not tried."""
 
     providers: Sequence[str] = ()

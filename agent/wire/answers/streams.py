@@ -43,7 +43,7 @@ class SinkRow(JsonObject):
     problem: str
 
 
-class StreamFigures(JsonObject):
+class StreamMetrics(JsonObject):
     """What the stream worker has last reported."""
 
     streams: list[StreamRow]
@@ -52,7 +52,7 @@ class StreamFigures(JsonObject):
     """Events that were lost before their delivery."""
 
 
-class SiteStreams(StreamFigures):
+class SiteStreams(StreamMetrics):
     """The streams and sinks of a site."""
 
     site: str
@@ -87,7 +87,7 @@ class LatestEvents(JsonObject):
     utc_offset_s: float | None
 
 
-class PeriodFigures(JsonObject):
+class PeriodTotals(JsonObject):
     """The totals of one hour or day; docs/streams/counts.md explains them. None: not known."""
 
     in_: int | None
@@ -112,7 +112,7 @@ class CountedPeriod(JsonObject):
     start: str
 
 
-class CountRow(CountedPeriod, PeriodFigures):
+class CountRow(CountedPeriod, PeriodTotals):
     """The totals of a line or zone in one period."""
 
 

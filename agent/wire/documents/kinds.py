@@ -9,7 +9,7 @@ from agent.foundation.errors import Malformed
 from agent.foundation.toml_reading import Rule
 from agent.wire import catalog_documents as bodies
 from agent.wire.capability_levels import Capability
-from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJob, StandingTrees, UnknownDocument
+from agent.wire.catalog_documents import Body, ContinuousJob, ContinuousTrees, Job, Key, ProtectedJob, UnknownDocument
 from agent.wire.documents import file_tables as tables
 from agent.wire.documents.application import (
     APPLICATION,
@@ -337,7 +337,7 @@ class _Bodies(Tagged):
         if isinstance(message, Job) and message.privacy.group_column:
             return super().pack(bodies.PersonJob(message))
         if isinstance(message, Job) and message.repeat:
-            return super().pack(StandingTrees(message) if message.trees else StandingJob(message))
+            return super().pack(ContinuousTrees(message) if message.trees else ContinuousJob(message))
         return super().pack(ProtectedJob(message) if isinstance(message, Job) and message.is_protected else message)
 
     def _decode(self, plain: Any) -> Any:
@@ -352,17 +352,19 @@ class _Bodies(Tagged):
             return body.job
         if isinstance(body, Job) and body.is_protected:
             raise Malformed("a job's protection is in a form that older sites would ignore")
-        job = body.job if isinstance(body, ProtectedJob | StandingJob | StandingTrees) else body
+        job = body.job if isinstance(body, ProtectedJob | ContinuousJob | ContinuousTrees) else body
         if isinstance(job, Job) and job.privacy.group_column:
             raise Malformed("a job's group_column is in a form that older sites would ignore")
-        if isinstance(job, Job) and bool(job.repeat) != isinstance(body, StandingTrees if job.trees else StandingJob):
+        if isinstance(job, Job) and bool(job.repeat) != isinstance(
+            body, ContinuousTrees if job.trees else ContinuousJob
+        ):
             raise Malformed("a job's repeat is in a form that older sites would ignore")
         return job
 
 
 BODIES: Final = _Bodies(
     {kind.tag: kind.body for kind in _ROWS}
-    | {PROTECTED_JOB_TAG: ProtectedJob, STANDING_JOB_TAG: StandingJob, STANDING_TREES_TAG: StandingTrees}
+    | {PROTECTED_JOB_TAG: ProtectedJob, STANDING_JOB_TAG: ContinuousJob, STANDING_TREES_TAG: ContinuousTrees}
     | {PERSON_JOB_TAG: bodies.PersonJob},
     UnknownDocument,
 )

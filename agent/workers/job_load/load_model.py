@@ -1,4 +1,4 @@
-"""A job's code as a Python model, with the steps of ``agent.logic.serving.named.input_conversion.Question``."""
+"""A job's code as a Python model, with the steps of ``agent.logic.serving.named.input_conversion.NamedInput``."""
 
 from collections.abc import Callable, Generator, Mapping
 from typing import Any

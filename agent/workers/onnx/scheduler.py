@@ -96,7 +96,7 @@ class ScheduledModel:
     """The time from which a long run asks for a second session; infinite if it has asked, or will get none."""
     choice: ParallelChoice = field(default_factory=ParallelChoice)
     pictures: _PreparePicture | None = None
-    """``UltralyticsPictures.prepare``, from the first request with a picture on."""
+    """``UltralyticsImages.prepare``, from the first request with a picture on."""
     is_on_gpu: bool = False
 
     def __post_init__(self) -> None:
@@ -566,11 +566,11 @@ def _handling_picture(work: Work, session: ModelSession) -> Iterator[None]:
 
 def _picture_preparation(session: ModelSession) -> _PreparePicture:
     try:
-        from agent.workers.onnx.ultralytics_images import UltralyticsPictures  # noqa: PLC0415 - it needs Pillow
+        from agent.workers.onnx.ultralytics_images import UltralyticsImages  # noqa: PLC0415 - it needs Pillow
     except ModuleNotFoundError:
         raise RunFailed("this site lacks the package pillow", mend=site_advice("images")) from None
     notes = session.runtime_session.get_modelmeta().custom_metadata_map  # the signature may lack long ``names``
-    return UltralyticsPictures(notes, session.signature.inputs[0]).prepare
+    return UltralyticsImages(notes, session.signature.inputs[0]).prepare
 
 
 def end_process(broken: threading.ExceptHookArgs) -> None:

@@ -39,7 +39,7 @@ def _refused(why: str) -> UsageError:
     )
 
 
-class UltralyticsPictures:
+class UltralyticsImages:
     """The settings in the notes of one file."""
 
     def __init__(self, notes: Mapping[str, str], spec: TensorSpec) -> None:

@@ -8,7 +8,7 @@ from torch import nn
 
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.training.missing_protection import ProtectionMissing, needs_privacy
-from agent.logic.training.trainer_messages import RowTrialReply, ShardRequest, TrainRequest
+from agent.logic.training.trainer_messages import RowDryRunReply, ShardRequest, TrainRequest
 from agent.wire.catalog_documents import Job, Privacy
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.data.column_table import ColumnTable
@@ -76,6 +76,6 @@ class PrivateSteps:
 
     def try_rows(
         self, _job: Job, _code: JobCode, _model: nn.Module, _table: ColumnTable, _checkpoint: Path, _rows_max: int, /
-    ) -> RowTrialReply:
+    ) -> RowDryRunReply:
         """Count the rows on which the code fails."""
         raise ProtectionMissing

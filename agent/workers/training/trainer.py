@@ -72,8 +72,8 @@ from agent.logic.training.trainer_messages import (
     PrepareRequest,
     Rank,
     RowCheckRequest,
-    RowTrialReply,
-    RowTrialRequest,
+    RowDryRunReply,
+    RowDryRunRequest,
     ServeRequest,
     ShardRequest,
     TrainerReady,
@@ -253,7 +253,7 @@ class Trainer:
                 return self._check_load(is_made_up=is_made_up)
             case RowCheckRequest(), []:
                 return self._check_rows()
-            case RowTrialRequest(rows_max), []:
+            case RowDryRunRequest(rows_max), []:
                 return self._try_rows(rows_max)
             case InputOrderRequest() as request, [parameters, *earlier]:
                 return self._probe_inputs(request, bytes(mapped(parameters)), earlier)
@@ -494,7 +494,7 @@ class Trainer:
             require_good_rows(code, model, table, self._prepared_job().batch)
         return Written()
 
-    def _try_rows(self, rows_max: int) -> RowTrialReply:
+    def _try_rows(self, rows_max: int) -> RowDryRunReply:
         code, model, tables = self._build_without_load()
         freeze_statistics(model, self._share)
         with code.reported():

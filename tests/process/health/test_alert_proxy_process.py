@@ -14,8 +14,8 @@ from daemon_cluster import wait_for
 
 from agent.drivers.network.http_proxy import Proxy
 from agent.features.alerts.daemon.delivery import send
-from agent.features.alerts.settings import AlertsPart, ReceiverPart
-from agent.features.alerts.workers.alert_delivery import Order, deliver
+from agent.features.alerts.settings import AlertsSection, ReceiverSection
+from agent.features.alerts.workers.alert_delivery import DeliveryRequest, deliver
 from tests.unit.features.alerts.workers.test_alert_delivery import MESSAGE, Mailbox, certificate
 
 pytestmark = pytest.mark.process
@@ -61,7 +61,7 @@ async def test_a_webhook_uses_the_proxy_only_if_told_to_and_not_exempt(proxy, tm
 
         async def sent(through, **settings):
             return await send(
-                AlertsPart(webhook=f"http://{HOST}:{server.port}/", **settings), "webhook", MESSAGE, (), through
+                AlertsSection(webhook=f"http://{HOST}:{server.port}/", **settings), "webhook", MESSAGE, (), through
             )
 
         assert (await sent(proxy))["is_delivered"]
@@ -78,7 +78,9 @@ async def test_the_certificate_of_a_webhook_is_checked_through_the_proxy(proxy, 
     monkeypatch.setattr(Proxy, "is_for", lambda *_: True)
     server = RawTestServer(receive)
     await server.start_server(ssl=certificate(tmp_path))
-    order = Order("webhook", asdict(ReceiverPart(url=str(server.make_url("/")))), MESSAGE, proxy=asdict(proxy))
+    order = DeliveryRequest(
+        "webhook", asdict(ReceiverSection(url=str(server.make_url("/")))), MESSAGE, proxy=asdict(proxy)
+    )
     async with server:
         assert "is not trusted" in (await asyncio.to_thread(deliver, order)).problem
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert.pem"))
@@ -100,7 +102,7 @@ def test_mail_passes_the_proxy(proxy, tmp_path, monkeypatch, security, option):
         "mail_from": "atoll@example.com",
         "mail_to": ["ops@example.com"],
     }
-    order = Order("mail", settings, MESSAGE, proxy=asdict(proxy))
+    order = DeliveryRequest("mail", settings, MESSAGE, proxy=asdict(proxy))
     server.start()
     try:
         assert "is not trusted" in deliver(order).problem

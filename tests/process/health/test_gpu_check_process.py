@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from agent.cli.doctor.gpu import steps
-from agent.cli.doctor.gpu.temporary_site import TrialSite
+from agent.cli.doctor.gpu.temporary_site import TemporarySite
 from tests.effort import PROVES
 from tests.llama_cpp_programs import program
 
@@ -23,7 +23,7 @@ MODELS = ("ONNX model", "language model", "GGUF model", "transformers model")
 def test_every_step_runs_and_says_that_the_gpu_is_not_used(profile: str, tmp_path_factory) -> None:
     folder = tmp_path_factory.mktemp("gpu")
     (temporary := folder / "t").mkdir()
-    own = TrialSite("confidential", folder)
+    own = TemporarySite("confidential", folder)
     settings = {
         "hardware": {"profile": profile},
         "serving": {"workers": 1},
@@ -71,7 +71,7 @@ def test_every_step_runs_and_says_that_the_gpu_is_not_used(profile: str, tmp_pat
 if PROVES:
 
     def test_the_tolerance_admits_another_engine_and_not_another_prompt(tmp_path_factory) -> None:
-        site = TrialSite("one", tmp_path_factory.mktemp("gpu"))
+        site = TemporarySite("one", tmp_path_factory.mktemp("gpu"))
         try:
             site.begin({"serving.llama_server": {"program": program()}, "serving": {"queue_max_s": 60.0}}, None)
             site.serve("text", "text")

@@ -10,7 +10,7 @@ from tests.effort import PROVES
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 
-KILLED_AT = [*(STEPS if PROVES else ["MaskWanted", "SharesWanted"]), ""]
+KILLED_AT = [*(STEPS if PROVES else ["MaskRequest", "SharesRequest"]), ""]
 """In the last round all are back, as the final metrics need them too."""
 UNDISTURBED = [""] * len(KILLED_AT)
 
@@ -54,7 +54,7 @@ def test_no_key_or_plain_update_is_left_when_the_jobs_are_over(sites, undisturbe
 
 @pytest.mark.prove
 def test_an_aggregator_that_stays_away_is_a_dropout_of_its_own_sum(sites):
-    found = run(sites, ["", "MaskWanted"], sites_min=4)
+    found = run(sites, ["", "MaskRequest"], sites_min=4)
     counted = {update["name"] for update in found.job["rounds_done"][1]["counted"]}
     assert counted == {site.name for site in sites} - {*found.killed}
     assert found.trained_again == 0
@@ -97,7 +97,7 @@ def test_a_restored_site_leaves_the_job_and_takes_part_in_the_next(sites):
         site.cli("backup", *words)
         site.cli("restore", *words, "--replace")
 
-    found = run(sites, ["MaskWanted", ""], before_start=restore, sites_min=4)
+    found = run(sites, ["MaskRequest", ""], before_start=restore, sites_min=4)
     assert [len(round_["counted"]) for round_ in found.job["rounds_done"]] == [4, 4]
     assert len(run(sites, [""]).job["rounds_done"][0]["counted"]) == 5
 

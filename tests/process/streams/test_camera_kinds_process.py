@@ -16,9 +16,9 @@ import numpy as np
 import pytest
 from aiohttp import web
 
-from agent.features.streams.logic.image_size import Fit
+from agent.features.streams.logic.image_size import SizeRequirement
 from agent.features.streams.logic.source_spec import SourceSpec
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers.sources import connector, decoder
 from agent.features.streams.workers.sources.opening import open_source
 from tests.cameras import MediaMtx, clip
@@ -182,7 +182,7 @@ async def test_streams_share_a_camera_with_their_own_rates_and_sizes_and_all_see
             await take(slow, 1)
             shared = processes(connector, decoder)
             async with open_source(spec) as whole, open_source(spec) as small:
-                small.fit = Fit("stretch", 64, 64, is_planar=True)
+                small.fit = SizeRequirement("stretch", 64, 64, is_planar=True)
                 assert (await take(small, 5))[-1].fitted.shape == (64, 64, 3)
                 await until(lambda: small.newest.at == whole.newest.at)
                 assert np.abs(small.newest.pixels.astype(int) - whole.newest.pixels).mean() < 2
@@ -206,7 +206,7 @@ async def test_a_masked_clock_is_no_motion_and_narrow_pixels_are_widened(tmp_pat
             out.mux(stream.encode(av.VideoFrame.from_ndarray(pixels)))
         out.mux(stream.encode())
     assert len(await read_all(path)) == 10
-    part = SourcePart(motion_masks={"clock": [[0, 0], [0.3, 0], [0.3, 0.1], [0, 0.1]]})
+    part = SourceSection(motion_masks={"clock": [[0, 0], [0.3, 0], [0.3, 0.1], [0, 0.1]]})
     frames = await read_all(path, framing=part.framing)
     assert [frame.at for frame in frames] == [0, 1, 2, 3, 9]
     assert frames[0].pixels.shape == (180, 320, 3)

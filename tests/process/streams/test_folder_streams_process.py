@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from agent.config.sections.maintenance import MaintenancePart
+from agent.config.sections.maintenance import MaintenanceSection
 from agent.config.settings import SiteSettings
 from agent.drivers.processes.gateway_client import Answer
 from agent.features.streams.daemon.supervisor import _sections
@@ -19,7 +19,7 @@ from agent.features.streams.drivers.totals_store import existing_totals
 from agent.features.streams.logic.stream_messages import StreamWorkerSettings
 from agent.features.streams.logic.totals import Series
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers import stream_run
 from agent.features.streams.workers.sources import folder
 from agent.features.streams.workers.stream_model import InputRejected
@@ -86,7 +86,7 @@ class Shop:
 
     @contextlib.asynccontextmanager
     async def running(self, model="detector", events="tracks", classes=(), **keys):
-        part = SourcePart(str(self.uploads), lines={"door": [[0.5, 0], [0.5, 1]]}, **keys)
+        part = SourceSection(str(self.uploads), lines={"door": [[0.5, 0], [0.5, 1]]}, **keys)
         stream = Stream("stream", "s", "door", model, events=events, classes=classes)
         run = stream_run.StreamRun(stream, part, part.spec("door", state_file=str(self.home / "state")), None, self)
         run.configure(stream, part, 1.0)
@@ -275,7 +275,9 @@ async def test_a_wrong_clock_and_a_truncated_clip_are_reported_until_a_good_one_
 
 
 def test_the_time_in_a_name_is_that_of_the_site(tmp_path):
-    settings = SiteSettings(sources={"door": SourcePart("/clips")}, maintenance=MaintenancePart(time_zone="Asia/Tokyo"))
+    settings = SiteSettings(
+        sources={"door": SourceSection("/clips")}, maintenance=MaintenanceSection(time_zone="Asia/Tokyo")
+    )
     settings = _site_settings(StreamWorkerSettings("shop", _sections(settings, DrawnShapes(tmp_path)), ()))
     assert folder._File(0, b"20240501-210000.mp4", 1).stated_at(stream_run.source_spec("s", "door", settings)) == NOON
 

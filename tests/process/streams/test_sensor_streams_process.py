@@ -25,7 +25,7 @@ from stream_sites import (
 )
 
 from agent.drivers.processes.gateway_client import GatewayClient
-from agent.logic.audit.hash_chain import AuditEntry, Decision, Sealed
+from agent.logic.audit.hash_chain import AuditEntry, Decision, SignedEntry
 from agent.wire.internal.calls import Caller
 from agent.wire.messagepack_codec import unpack
 from tests.mosquitto import Mosquitto
@@ -123,7 +123,7 @@ def audited(site, kind) -> list[Decision]:
     (file := site.folder / "audit.export").unlink(missing_ok=True)
     site.cli("audit", "export", str(file))
     sealed = [base64.b64decode(json.loads(line)["entry"]) for line in file.read_text().splitlines()[1:]]
-    decisions = [unpack(AuditEntry, unpack(Sealed, data).body).decision for data in sealed]
+    decisions = [unpack(AuditEntry, unpack(SignedEntry, data).body).decision for data in sealed]
     return [decision for decision in decisions if decision.kind == kind]
 
 

@@ -14,7 +14,7 @@ from chromium import Chromium
 from daemon_cluster import ROOT, that_met, wait_for
 from page_checks import AXE, accesses, check_layout, shows, status_of, texts
 
-from agent.config.sections.site import SitePart
+from agent.config.sections.site import SiteSection
 from agent.config.settings import SiteSettings
 from agent.features.streams.drivers.totals_store import Batch, TotalsStore
 from agent.features.streams.logic.totals import Quarter, Series, Totals
@@ -58,7 +58,7 @@ def store_earlier_days(site):
         for hour, count in VISITORS.items():
             if not (has_gap and hour == 13):
                 totals.quarters[at(hour + 0.5)] = Quarter(count, count, 800 * count, 80 * count)
-    path = SiteSettings(site=SitePart(state_dir=site.state_dir)).totals_path
+    path = SiteSettings(site=SiteSection(state_dir=site.state_dir)).totals_path
     path.parent.mkdir(0o700, exist_ok=True)
     with closing(TotalsStore(path)) as store:
         store.add([Batch({Series("visitors", "door", "line", "entrance"): totals})])

@@ -22,7 +22,7 @@ from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system import keystore
 from agent.logic.identity.certificates import issue_site, read_passport
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import pack, unpack
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(180)]
@@ -135,7 +135,7 @@ def passport_ends(site: Daemon) -> float:
     with contextlib.closing(database):
         rows = [row[0] for row in database.execute("SELECT passport FROM peers")]
     root = keystore.load(site.state_dir / "identity").root
-    ends = [read_passport(unpack(Passport, row), root).not_after for row in rows]
+    ends = [read_passport(unpack(CertificateChain, row), root).not_after for row in rows]
     return max(end.timestamp() for end in ends)
 
 

@@ -20,7 +20,7 @@ from year_violations import Violations
 from agent.drivers.system.clock import wall_s
 from agent.features.streams.drivers.outbox import Outbox
 from agent.logic.site.mesh.inbound_reachability import closed_reason
-from agent.wire.membership_records import Closed, Endpoint
+from agent.wire.membership_records import Endpoint, InboundBlock
 
 
 def answer(version, *data):
@@ -104,7 +104,9 @@ def test_a_check_reports_only_the_wrong_observation(check, given, right, wrong):
 
 @pytest.mark.parametrize(("old", "count"), [([], 1), (["shop-4"], 1), (["shop-5"], 1), (["shop-4", "shop-5"], 0)])
 def test_wrong_clocks_are_excused_only_if_all_belong_to_old_sites(old, count):
-    reason = closed_reason(Closed.CLOCK | Closed.MESH | Closed.DATA, Endpoint("192.168.1.10", 7411, 7412))
+    reason = closed_reason(
+        InboundBlock.CLOCK | InboundBlock.MESH | InboundBlock.DATA, Endpoint("192.168.1.10", 7411, 7412)
+    )
     doctor = [finding("outbound calls") | {"evidence": f"shop-4: {reason}; shop-5: {reason}"}]
     assert len(list(checks.complaints(doctor, [checks.wrong_clock_pattern(old)]))) == count
 

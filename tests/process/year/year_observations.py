@@ -11,7 +11,7 @@ from year_fleet import Fleet, YearSite
 from year_plan import RELEASED
 from year_traffic import infer
 
-from agent.logic.audit.hash_chain import AuditEntry, Sealed
+from agent.logic.audit.hash_chain import AuditEntry, SignedEntry
 from agent.wire.messagepack_codec import unpack
 
 AUDIT_ENTRY_BYTES, EVENT_BYTES = 500, 400
@@ -100,7 +100,7 @@ def former_audit_entries(site: YearSite) -> list[dict]:
 
 def audited_requests(entries: list[dict]) -> set[str]:
     decisions = (
-        unpack(AuditEntry, unpack(Sealed, base64.b64decode(entry["entry"])).body).decision for entry in entries
+        unpack(AuditEntry, unpack(SignedEntry, base64.b64decode(entry["entry"])).body).decision for entry in entries
     )
     return {decision.subject for decision in decisions if decision.kind == "forward"}
 

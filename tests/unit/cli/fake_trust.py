@@ -14,7 +14,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.identity.certificates import issue_site, site_id
 from agent.logic.identity.issuer_certification import make_issuer_request
 from agent.logic.identity.trust_log import TrustLog
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import pack
 
 PASS = "correct horse battery"
@@ -69,5 +69,5 @@ class FakeTrust:
         issuer = self.keys.issuer
         assert issuer is not None
         leaf = issue_site(issuer, self.private.public_key(), claims, wall())
-        passport = Passport((leaf, issuer.certificate))
+        passport = CertificateChain((leaf, issuer.certificate))
         return pack(make_issuer_request(passport, self.private, self.issuer_key, wall()))

@@ -11,15 +11,17 @@ from agent.config.stored_documents import FILE_NAME, StoredDocuments, read_state
 from agent.drivers.system import keystore
 from agent.foundation.errors import ConfigError
 from agent.logic.catalog.settings_documents import attempt_id
-from agent.logic.upgrades.settings_state import Outcome, SettingsState, Trial
-from agent.wire.membership_records import Gate, Stage
+from agent.logic.upgrades.settings_state import Outcome, PendingChange, SettingsState
+from agent.wire.membership_records import FailedCheck, Stage
 from agent.wire.messagepack_codec import pack
 from tests.settings_documents import document, settings
 
 OLD, NEW = settings("serving.slots = 2"), settings("serving.slots = 3")
 KEPT = SettingsState((document(OLD),))
 TRIED = SettingsState(
-    KEPT.kept, Trial("shops", attempt_id(NEW), document(NEW)), (Outcome("shops", attempt_id(NEW), Stage.TRYING),)
+    KEPT.kept,
+    PendingChange("shops", attempt_id(NEW), document(NEW)),
+    (Outcome("shops", attempt_id(NEW), Stage.TRYING),),
 )
 
 
@@ -48,7 +50,7 @@ def test_a_change_that_keeps_crashing_the_agent_is_taken_back(own: OwnFile) -> N
     store(own, TRIED)
     assert [slots(StoredDocuments(own)) for _ in range(5)] == [3, 3, 3, 2, 2]
     (outcome,) = read_state(own.settings).outcomes
-    assert (outcome.stage, outcome.gate) == (Stage.FAILED, Gate.CRASH)
+    assert (outcome.stage, outcome.gate) == (Stage.FAILED, FailedCheck.CRASH)
 
 
 @pytest.mark.usefixtures("ending")

@@ -5,7 +5,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.drivers.system.clock import wall_s
 from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.foundation.errors import StoreFault
@@ -22,7 +22,7 @@ class PlayedStore:
 
 
 def played_ledgers(
-    datasets: Mapping[str, DatasetPart],
+    datasets: Mapping[str, DatasetSection],
     store: Any = None,
     open_jobs: Sequence[Job] = (),
     signed_s: Mapping[str, float] | None = None,

@@ -7,7 +7,7 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.applications.logic.limits.coordinator import Coordinator
 from agent.features.applications.logic.limits.terms import read_limits, read_zone
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.limit_messages import ReportsWanted
+from agent.wire.limit_messages import ReportsRequest
 
 
 def connect_coordinator(*gateways):
@@ -22,7 +22,7 @@ def connect_coordinator(*gateways):
             return
         loop.call_soon(gateways[site].receive, coordinator.answer(site, reports, monotonic_s(), wall_s()))
         for other, applications in coordinator.take_outdated().items():
-            loop.call_soon(gateways[other].receive, ReportsWanted(tuple(applications)))
+            loop.call_soon(gateways[other].receive, ReportsRequest(tuple(applications)))
 
     for site, gateway in enumerate(gateways):
         gateway.post = partial(answer, site)

@@ -15,7 +15,7 @@ from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import RemoveAdmin
 from agent.logic.identity.trust_log_signing import sign_entry
 from agent.logic.upgrades.release_rollout import release_id
-from agent.logic.upgrades.version_switch import BackOrdered, Unpacked, VersionSwitch
+from agent.logic.upgrades.version_switch import RollbackOrdered, Unpacked, VersionSwitch
 from agent.wire.catalog_documents import Scope
 from agent.wire.installer_messages import REMOVED_MAX, InstallerOrder, Journal, Phase
 from agent.wire.messagepack_codec import pack, unpack
@@ -93,7 +93,7 @@ def test_the_agent_gives_up_only_the_version_that_it_observes(signed: Releases) 
     one, _ = release("1.1.0")
     order = signed.order(one, failure="too slow")
     kept = Journal(release_id(one), Phase.KEPT, "1.1.0", "1.0.0", observe_s=60, kept_s=4990)
-    assert check(signed, order, kept) == BackOrdered(release_id(one), signed.ms, "too slow")
+    assert check(signed, order, kept) == RollbackOrdered(release_id(one), signed.ms, "too slow")
     newest = replace(kept, signed_ms=signed.ms + 5)
     assert check(signed, order, newest).signed_ms == signed.ms + 5, "none before it counts again"
     for journal in (replace(kept, kept_s=100), replace(kept, attempt=b"x"), Journal()):
@@ -105,7 +105,7 @@ def test_an_admin_brings_the_former_version_back(signed: Releases) -> None:
     one, _ = release("1.1.0", is_withdrawn=True)
     order = signed.order(one)
     kept = Journal(b"installed", Phase.KEPT, "1.1.0", "1.0.0")
-    assert check(signed, order, kept) == BackOrdered(release_id(one), signed.ms, "")
+    assert check(signed, order, kept) == RollbackOrdered(release_id(one), signed.ms, "")
     for journal in (Journal(), replace(kept, version="1.0.0")):
         with pytest.raises(Refused, match="no version to which"):
             check(signed, order, journal)

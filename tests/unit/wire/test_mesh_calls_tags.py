@@ -22,7 +22,7 @@ CALLS = [
     "Keep",
     "Watch",
     "Have",
-    "IssuerKeyWanted",
+    "IssuerKeyRequest",
 ]
 REPLIES = [
     "SyncReply",
@@ -68,7 +68,7 @@ def test_the_largest_record_is_a_rumor_that_fits_one_packet() -> None:
     endpoint = membership_records.Endpoint("ffff:ffff:ffff:ffff:ffff:ffff:255.255.255.255", 65_535, 65_535)
     served = tuple(membership_records.Served(bytes([i]) * 8, 2**40) for i in range(SERVING_PER_RECORD_MAX))
     failed = membership_records.RolloutProgress(
-        b"r" * 8, membership_records.Stage.FAILED, 2**31, 2**31, 2**31, membership_records.Gate.LATENCY
+        b"r" * 8, membership_records.Stage.FAILED, 2**31, 2**31, 2**31, membership_records.FailedCheck.LATENCY
     )
     record = membership_records.SiteRecord(
         SiteId(b"s" * 32),

@@ -24,7 +24,7 @@ from typing import Any, Final
 from agent import __version__
 from agent.cli.doctor.findings import Finding, fine_if, not_measured
 from agent.cli.doctor.gpu import steps
-from agent.cli.doctor.gpu.temporary_site import Sections, TrialSite
+from agent.cli.doctor.gpu.temporary_site import Sections, TemporarySite
 from agent.cli.doctor.machine import machine_findings
 from agent.cli.shared.config_lookup import admin_client, config_path, effective_settings
 from agent.cli.shared.demo_cluster import DemoFailed
@@ -45,7 +45,7 @@ _PACKAGES: Final = ("onnxruntime", "torch", "nvidia", "cuda", "tensorrt", "openv
 """How the names of the packages in the report begin. Others may be the operator's own."""
 _MACHINE_CHECKS: Final = ("onnxruntime", "gpu", "sandbox")
 
-Step = Callable[[TrialSite, TrialSite], steps.Results]
+Step = Callable[[TemporarySite, TemporarySite], steps.Results]
 
 
 def check_gpu(args: argparse.Namespace) -> tuple[list[Finding], Path]:
@@ -64,7 +64,7 @@ def check_gpu(args: argparse.Namespace) -> tuple[list[Finding], Path]:
         stack.push(lambda failure, *_: path.unlink() if failure else None)
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="atoll-gpu-")))
         folder.chmod(0o711)  # the agent's user must reach its state folder
-        gpu, cpu = TrialSite("gpu", folder), TrialSite("cpu", folder)
+        gpu, cpu = TemporarySite("gpu", folder), TemporarySite("cpu", folder)
         for site in (gpu, cpu):
             stack.callback(site.stop)
         findings = [
@@ -75,7 +75,9 @@ def check_gpu(args: argparse.Namespace) -> tuple[list[Finding], Path]:
     return findings, path
 
 
-def _trials(gpu: TrialSite, cpu: TrialSite, own: SiteSettings, user: tuple[int, int] | None) -> Iterator[Finding]:
+def _trials(
+    gpu: TemporarySite, cpu: TemporarySite, own: SiteSettings, user: tuple[int, int] | None
+) -> Iterator[Finding]:
     program = own.serving.llama_server.find_program()
     # Each step, and why it cannot run here.
     planned: dict[str, tuple[Step, str]] = {
@@ -152,7 +154,7 @@ def _progress(name: str) -> None:
     print(f"atoll: testing the GPU: {name}", file=sys.stderr, flush=True)
 
 
-def _report(findings: list[Finding], gpu: TrialSite) -> dict[str, Any]:
+def _report(findings: list[Finding], gpu: TemporarySite) -> dict[str, Any]:
     packages = (distribution.metadata for distribution in distributions())
     logs = {"agent": gpu.log.read_text(errors="replace") if gpu.log.exists() else ""}
     profile = ""

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any, Final
 
 from agent.cli.doctor.findings import Finding, fine, fine_if, problem
-from agent.cli.doctor.gpu.temporary_site import LOAD_S, TrialSite
+from agent.cli.doctor.gpu.temporary_site import LOAD_S, TemporarySite
 from agent.cli.shared.demo_cluster import until
 from agent.foundation.errors import AtollError
 from agent.foundation.memory_shortage import find_shortage
@@ -77,7 +77,7 @@ Results = Iterator[tuple[str, Finding]]
 """The aspects of one step, each with its finding."""
 
 
-def images(gpu: TrialSite, cpu: TrialSite) -> Results:
+def images(gpu: TemporarySite, cpu: TemporarySite) -> Results:
     """Serve a convolutional network from two workers, to several clients at once."""
     for site in (gpu, cpu):
         site.serve("images", "images.onnx")
@@ -106,7 +106,7 @@ def images(gpu: TrialSite, cpu: TrialSite) -> Results:
             yield "memory return", memory_return(gpu)
 
 
-def memory_limit(gpu: TrialSite) -> Finding:
+def memory_limit(gpu: TemporarySite) -> Finding:
     """Send an image that needs more than ``serving.gpu_memory_bytes``, which must fail without harm."""
     before, refusal = [worker.pid for worker in _workers(gpu)], ""
     try:
@@ -123,7 +123,7 @@ def memory_limit(gpu: TrialSite) -> Finding:
     return fine_if(is_recognized, f"{what} fails, and the worker goes on: {refusal}", SEND)
 
 
-def memory_return(gpu: TrialSite) -> Finding:
+def memory_return(gpu: TemporarySite) -> Finding:
     """Send a large image, whose memory must be free again when the model is idle."""
     _classify(gpu, [0] * 3 * MEDIUM_SIZE**2)
     least = _free_bytes(gpu)
@@ -138,7 +138,7 @@ def memory_return(gpu: TrialSite) -> Finding:
     return problem(evidence, f"repeat the test while nothing else uses the GPU; {SEND}")
 
 
-def pipeline(gpu: TrialSite, cpu: TrialSite) -> Results:
+def pipeline(gpu: TemporarySite, cpu: TemporarySite) -> Results:
     """Serve a model with transformers, which needs a PyTorch that is built for CUDA."""
     features = []
     for site in (gpu, cpu):
@@ -151,7 +151,7 @@ def pipeline(gpu: TrialSite, cpu: TrialSite) -> Results:
     yield "answers", fine_if(difference <= DIFFERENCE_MAX, evidence, SEND)
 
 
-def texts(name: str, file: str, options: Sequence[str], gpu: TrialSite, cpu: TrialSite) -> Results:
+def texts(name: str, file: str, options: Sequence[str], gpu: TemporarySite, cpu: TemporarySite) -> Results:
     """Generate several texts at once; ``options``: of ``atoll model push``."""
     for site in (gpu, cpu):
         site.serve(name, file, *options)
@@ -178,7 +178,7 @@ def write_job(folder: Path) -> Path:
     return data
 
 
-def training(gpu: TrialSite, _: TrialSite) -> Results:
+def training(gpu: TemporarySite, _: TemporarySite) -> Results:
     """Train in bfloat16 with a job's own code, and evaluate the result on the CPU."""
     gpu.atoll("job", "submit", str(gpu.config.with_name("job.toml")))
     (listed,), _s = until("the job begins", LOAD_S, lambda: gpu.status().jobs or None)
@@ -235,7 +235,7 @@ def logprob_difference(found: Sequence[dict[str, Any]], expected: Sequence[dict[
     return largest if len(found) == len(expected) > 0 else math.inf
 
 
-def generate(site: TrialSite, model: str, prompt: str) -> list[dict[str, Any]]:
+def generate(site: TemporarySite, model: str, prompt: str) -> list[dict[str, Any]]:
     """Return the likeliest tokens after a prompt, each with its alternatives."""
     request = {"model": model, "messages": [{"role": "user", "content": prompt}], "max_tokens": TOKENS}
     answer = site.ask(
@@ -244,7 +244,7 @@ def generate(site: TrialSite, model: str, prompt: str) -> list[dict[str, Any]]:
     return list(answer["choices"][0]["logprobs"]["content"])
 
 
-def _classify(site: TrialSite, pixels: Sequence[float]) -> list[float]:
+def _classify(site: TemporarySite, pixels: Sequence[float]) -> list[float]:
     size = math.isqrt(len(pixels) // 3)
     tensor = {"name": "x", "datatype": "FP32", "shape": [1, 3, size, size], "data": pixels}
     return list(site.ask("/v2/models/images/infer", {"inputs": [tensor]})["outputs"][0]["data"])
@@ -257,9 +257,9 @@ def _all(ask: Callable[[Any], Any], given: Sequence[Any]) -> tuple[list[Any], fl
         return [*pool.map(ask, given)], time.monotonic() - began
 
 
-def _free_bytes(site: TrialSite) -> int:
+def _free_bytes(site: TemporarySite) -> int:
     return sum(gpu.free_bytes for gpu in site.status().gpus)
 
 
-def _workers(site: TrialSite) -> list[Process]:
+def _workers(site: TemporarySite) -> list[Process]:
     return [process for process in site.status().processes if process.worker is not None]

@@ -30,7 +30,7 @@ ANSWER_BYTES_MAX: Final = 1 << 20
 Sections = Mapping[str, Mapping[str, Any]]
 
 
-class TrialSite(DemoSite):
+class TemporarySite(DemoSite):
     """A real agent with its confined workers."""
 
     def __init__(self, name: str, folder: Path) -> None:

@@ -20,7 +20,7 @@ from aiohttp import web
 
 from agent.daemon.api.data_provenance import Answerer, answer_with
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.core.findings import Finding, Reader, problem_if
+from agent.daemon.core.findings import Audience, Finding, problem_if
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import SiteQuestions, recipient_at
 from agent.daemon.core.store_queries import read_meta
@@ -32,8 +32,8 @@ from agent.features.alerts.daemon.dormant import STORED_KEY
 from agent.features.alerts.logic.alerts import ALERTS_MAX, NEXT_SITES, SHARED, Alert, Alerts, Cause, gone, senders
 from agent.features.alerts.logic.answers import ChannelResult, ChannelResults
 from agent.features.alerts.logic.messages import CAUSES_SHOWN, KEPT_S, MESSAGES_MAX, AlertOutbox, Message, compose
-from agent.features.alerts.logic.remote_alerts import CONFIRM_S, REPEAT_S, LastingAlerts, is_repeated
-from agent.features.alerts.settings import AlertsPart
+from agent.features.alerts.logic.remote_alerts import CONFIRM_S, REPEAT_S, RemoteAlerts, is_repeated
+from agent.features.alerts.settings import AlertsSection
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused
 from agent.foundation.ids import SiteId, short
@@ -74,7 +74,7 @@ class Alerting:
 
     def __init__(
         self,
-        settings: AlertsPart,
+        settings: AlertsSection,
         site: Site,
         store: Store,
         questions: SiteQuestions,
@@ -94,7 +94,7 @@ class Alerting:
         self._is_reconfigured = asyncio.Event()
         self._is_first = False
         """Whether this site sends the alerts about causes that every site sees."""
-        self._lasting = LastingAlerts()
+        self._lasting = RemoteAlerts()
         self._repeat_at: dict[str, float] = {}
         """When the open alerts are next sent again to each Alertmanager."""
         self._repeat_problems: dict[str, str] = {}
@@ -109,7 +109,7 @@ class Alerting:
     def _channels(self) -> tuple[str, ...]:
         return channels(self._settings) or (ANOTHER,)
 
-    def reconfigure(self, settings: AlertsPart) -> None:
+    def reconfigure(self, settings: AlertsSection) -> None:
         """Use these settings, also for the messages that wait."""
         if settings != self._settings:
             self._settings, self._alerts.after_s = settings, settings.after_s
@@ -446,7 +446,7 @@ class Alerting:
         elif problems := self._repeat_problems:
             evidence = f"open alerts cannot be repeated: {'; '.join(problems.values())}"
         remedy = "atoll alert test says what helps"
-        return Finding("alerts", problem_if(problems), evidence, remedy, readers=Reader.DOCTOR)
+        return Finding("alerts", problem_if(problems), evidence, remedy, readers=Audience.DOCTOR)
 
     def check_reach(self, origins: Sequence[Origin]) -> list[Finding]:
         """Warn if another site delivers this site's alerts, but may not get those about some of ``origins``."""
@@ -460,7 +460,7 @@ class Alerting:
             " from the sending sites"
         )
         remedy = "give this site its own [alerts]"
-        return [Finding("alerts-withheld", "advice", evidence, remedy, readers=Reader.DOCTOR)] if names else []
+        return [Finding("alerts-withheld", "advice", evidence, remedy, readers=Audience.DOCTOR)] if names else []
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

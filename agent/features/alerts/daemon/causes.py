@@ -12,7 +12,7 @@ from typing import Any, Final
 from cryptography import x509
 
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.findings import Finding, Reader, Scope
+from agent.daemon.core.findings import Audience, Finding, Scope
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.store_queries import read_meta
 from agent.daemon.hardware.machine_sensors import MachineSensors
@@ -52,7 +52,7 @@ class Causes:
 
     async def find(self) -> list[Cause]:
         """Everything that is wrong now."""
-        found = [cause_of(finding) for finding in self._core.findings(Reader.ALERTS) if finding.needs_attention]
+        found = [cause_of(finding) for finding in self._core.findings(Audience.ALERTS) if finding.needs_attention]
         found += gone_sites(self._core.site, [identity.site for identity, _ in self._core.away()], monotonic_s())
         await self._look_at_gpus()
         if self._gpu_problem:

@@ -12,7 +12,7 @@ from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
 from agent.features.alerts.logic.alerts import SHARED, Alert
 from agent.features.alerts.logic.messages import Message
-from agent.features.alerts.settings import AlertsPart, ReceiverPart
+from agent.features.alerts.settings import AlertsSection, ReceiverSection
 
 DELIVERY_S_MAX: Final = 60.0
 """Time limit of a delivery. Sending a mail takes a dozen replies of about a second; PagerDuty takes up to 50 s."""
@@ -20,7 +20,7 @@ _RECEIVER: Final = "receiver "
 """How the channel of ``[alerts.receivers.NAME]`` begins."""
 
 
-def channels(settings: AlertsPart, *formats: str) -> tuple[str, ...]:
+def channels(settings: AlertsSection, *formats: str) -> tuple[str, ...]:
     """How messages go out; with ``formats``, only the receivers of these."""
     named = tuple(
         _RECEIVER + name for name, receiver in settings.receivers.items() if not formats or receiver.format in formats
@@ -29,7 +29,7 @@ def channels(settings: AlertsPart, *formats: str) -> tuple[str, ...]:
     return named if formats else plain + named
 
 
-def receiver(settings: AlertsPart, channel: str) -> str:
+def receiver(settings: AlertsSection, channel: str) -> str:
     """Who gets the messages, for people; a webhook's whole address is a secret."""
     if channel == "webhook":
         return f"the webhook at {urlsplit(settings.webhook or '').hostname}"
@@ -66,7 +66,9 @@ def as_event(cluster: str, site: str, alert: Alert) -> Json:
     }
 
 
-async def send(settings: AlertsPart, channel: str, message: Json, events: Sequence[Json], proxy: Proxy | None) -> Json:
+async def send(
+    settings: AlertsSection, channel: str, message: Json, events: Sequence[Json], proxy: Proxy | None
+) -> Json:
     """Send a message in a process of its own; the keys of ``workers.alert_delivery.DeliveryResult``."""
     order = {"channel": channel, "settings": _settings_of(settings, channel), "message": message, "events": events}
     if settings.use_proxy and proxy is not None:
@@ -81,9 +83,9 @@ async def send(settings: AlertsPart, channel: str, message: Json, events: Sequen
         return failed(f"nothing was sent: {done.failure or 'the process gave no response'}")
 
 
-def _settings_of(settings: AlertsPart, channel: str) -> Json:
+def _settings_of(settings: AlertsSection, channel: str) -> Json:
     if channel == "webhook":
-        return asdict(ReceiverPart(url=settings.webhook or "", key_file=settings.webhook_secret_file))
+        return asdict(ReceiverSection(url=settings.webhook or "", key_file=settings.webhook_secret_file))
     if channel != "mail":
         return asdict(settings.receivers[channel.removeprefix(_RECEIVER)])
     user = settings.mail_user if "@" in settings.mail_user else ""

@@ -6,7 +6,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.hardware.feature import HardwareFeature
 from agent.features.alerts.daemon.alerting import Alerting
 from agent.features.alerts.daemon.causes import Causes
-from agent.features.alerts.settings import AlertsPart
+from agent.features.alerts.settings import AlertsSection
 from agent.logic.site.entries_in_force import list_entries
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import is_within
@@ -16,7 +16,7 @@ def wire_alerts(core: Core) -> Feature:
     """The findings of all features are causes of alerts."""
     causes = Causes(core, core.get_feature(HardwareFeature).sensors)
     proxy = proxy_of(core.settings.network)
-    part = core.settings.get_section(AlertsPart)
+    part = core.settings.get_section(AlertsSection)
     alerting = Alerting(part, core.site, core.store, core.questions, causes.find, proxy, core.lifecycle.started_at)
     return Feature(
         routes=alerting.routes(),
@@ -24,7 +24,7 @@ def wire_alerts(core: Core) -> Feature:
         slow_checks=[no_data(lambda: [alerting.check(), *alerting.check_reach(_list_origins(core))])],
         resume=alerting.resume,
         tasks=[alerting.run],
-        reconfigure=[lambda settings: alerting.reconfigure(settings.get_section(AlertsPart))],
+        reconfigure=[lambda settings: alerting.reconfigure(settings.get_section(AlertsSection))],
     )
 
 

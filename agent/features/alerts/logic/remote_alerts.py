@@ -36,7 +36,7 @@ class _Heard:
     until: float
 
 
-class LastingAlerts:
+class RemoteAlerts:
     """The alerts of other sites, at most ``CAUSES_SHOWN`` of each."""
 
     def __init__(self) -> None:

@@ -1,8 +1,8 @@
 """Sends one message to the operator, by webhook or e-mail, in a process of its own.
 
 So neither a slow server nor a name that does not resolve can hold up the site, which ends the process when it takes too
-long. It reads an ``Order`` as JSON from standard input and prints a ``DeliveryResult``. It connects only to the server
-that the operator has named, directly or through the order's proxy, and follows no redirect.
+long. It reads a ``DeliveryRequest`` as JSON from standard input and prints a ``DeliveryResult``. It connects only to
+the server that the operator has named, directly or through the order's proxy, and follows no redirect.
 
 Sources: RFC 5321 and RFC 3207 (SMTP, STARTTLS), RFC 3834, section 5 (``Auto-Submitted``), RFC 2104 (HMAC).
 """
@@ -59,13 +59,13 @@ _MENDS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class DeliveryRequest:
     """What to send, and how."""
 
     channel: str
     """``mail``, ``webhook`` or ``receiver NAME``."""
     settings: Mapping[str, Any]
-    """The mail settings that ``daemon.delivery`` passes on, or the fields of a ``ReceiverPart``."""
+    """The mail settings that ``daemon.delivery`` passes on, or the fields of a ``ReceiverSection``."""
     message: alert_formats.Message
     events: Sequence[Mapping[str, Any]] = ()
     """The fields of each ``alert_formats.Event``."""
@@ -86,7 +86,7 @@ class DeliveryResult:
     """The server objects to this message, and may take others."""
 
 
-def deliver(order: Order) -> DeliveryResult:
+def deliver(order: DeliveryRequest) -> DeliveryResult:
     """Send a message; never raises for what a server, the network or a file does."""
     try:
         return _mail(order) if order.channel == "mail" else _post(order)
@@ -96,7 +96,7 @@ def deliver(order: Order) -> DeliveryResult:
         return DeliveryResult(False, *_explained(error, _name(order)))
 
 
-def _connect(order: Order, host: str, port: int) -> socket.socket:
+def _connect(order: DeliveryRequest, host: str, port: int) -> socket.socket:
     if order.proxy is None or not (proxy := Proxy(**order.proxy)).is_for(host):
         return socket.create_connection((host, port), TIMEOUT_S)
     connection = proxy.connect(host, port, TIMEOUT_S)
@@ -104,7 +104,7 @@ def _connect(order: Order, host: str, port: int) -> socket.socket:
     return connection
 
 
-def _name(order: Order) -> str:
+def _name(order: DeliveryRequest) -> str:
     return "mail server" if order.channel == "mail" else order.channel
 
 
@@ -170,7 +170,7 @@ def _one_line(text: object) -> str:
 
 
 # --- webhook -------------------------------------------------------------------------------------
-def _post(order: Order) -> DeliveryResult:
+def _post(order: DeliveryRequest) -> DeliveryResult:
     settings, form = order.settings, order.settings["format"]
     key = _secret_of(settings, "key")
     default = alert_formats.PAGERDUTY_URL if form == "pagerduty" else ""
@@ -261,7 +261,7 @@ def _refused_post(response: HTTPResponse, reply: str, host: str, name: str) -> D
 
 
 # --- e-mail --------------------------------------------------------------------------------------
-def _mail(order: Order) -> DeliveryResult:
+def _mail(order: DeliveryRequest) -> DeliveryResult:
     settings, context = order.settings, ssl.create_default_context()
     host, port = split_host_port(settings["mail_server"]) or ("", 0)
     user = settings["mail_user"]
@@ -341,7 +341,7 @@ def _server_reply(error: smtplib.SMTPException) -> str:
 
 def main() -> None:
     """Carry out the order from standard input."""
-    outcome = deliver(Order(**json.load(sys.stdin)))
+    outcome = deliver(DeliveryRequest(**json.load(sys.stdin)))
     sys.stdout.write(json.dumps(asdict(outcome)))
 
 

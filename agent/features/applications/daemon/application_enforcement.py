@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.models.entry_health import EntryHealth
 from agent.daemon.models.token_sites import list_older_sites
 from agent.drivers.system.clock import wall_s
@@ -38,7 +38,7 @@ def check_enforcement(site: Site) -> list[Finding]:
         remedy = "upgrade these sites, or replace the tokens that were made before the entries (atoll app token list)"
         return [Finding("application-entries", "problem", evidence, remedy, scope="cluster")]
     evidence = f"older sites keep neither the queues nor the prompt caches of applications apart: {sites}"
-    return [Finding("application-entries", "advice", evidence, "upgrade these sites", readers=Reader.DOCTOR)]
+    return [Finding("application-entries", "advice", evidence, "upgrade these sites", readers=Audience.DOCTOR)]
 
 
 def _abridge(names: list[str]) -> str:

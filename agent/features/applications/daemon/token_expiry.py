@@ -5,7 +5,7 @@ from collections.abc import Container, Iterable, Iterator
 from datetime import UTC, datetime
 
 from agent.daemon.core.expiry_notice import is_notice_due
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.wire.answers.application_tokens import TokenRow
 
 
@@ -24,6 +24,6 @@ def check_expiry(tokens: Iterable[TokenRow], applications: Container[str], now: 
                 f"application {name} has no token for the cluster after {end:%Y-%m-%d %H:%M} UTC",
                 f"atoll app token create {name} --fleet makes the next one",
                 scope="cluster",
-                readers=~Reader.STATUS,
+                readers=~Audience.STATUS,
                 alert_key=f"token expiry {name}",
             )

@@ -23,11 +23,11 @@ from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.limit_messages import (
     BATCH_MAX,
     Balance,
-    CoordinatorUnheard,
+    CoordinatorUnreachable,
     Grants,
     LimitReports,
     LimitsResumed,
-    ReportsWanted,
+    ReportsRequest,
 )
 
 ANSWER_TOKENS_MIN: Final = 512
@@ -227,7 +227,7 @@ class ApplicationLimits(LimitStage[LimitPermit]):
             "limits": limits,
         }
 
-    def receive(self, message: Grants | ReportsWanted | LimitsResumed | CoordinatorUnheard) -> None:
+    def receive(self, message: Grants | ReportsRequest | LimitsResumed | CoordinatorUnreachable) -> None:
         """Handle a message of the control process."""
         now = monotonic_s()
         match message:
@@ -236,7 +236,7 @@ class ApplicationLimits(LimitStage[LimitPermit]):
                     if grant.application in self._allowances:
                         self._allowances[grant.application].take_grant(grant, now)
                         self._schedule(self._allowances[grant.application])
-            case ReportsWanted():
+            case ReportsRequest():
                 for application in message.applications:
                     if application in self.entries:
                         allowance = self._open(application)
@@ -244,7 +244,7 @@ class ApplicationLimits(LimitStage[LimitPermit]):
                         self._hurry(allowance)
             case LimitsResumed():
                 self._resume(message, now)
-            case CoordinatorUnheard():
+            case CoordinatorUnreachable():
                 for application in self._allowances.keys() & message.applications:
                     self._allowances[application].note_cut_off()
                     self._end_waits(self._allowances[application])

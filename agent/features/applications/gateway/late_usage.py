@@ -20,7 +20,7 @@ from agent.gateway.core.stopped_work import (
     STOPPING_S_MAX,
     UNKNOWN,
     UNWINDING_S,
-    Spent,
+    SpentUsage,
     StoppedAttempt,
     add_up,
     wait_for_run,
@@ -49,7 +49,7 @@ class LateUsage(StoppedWorkObserver):
 
     def __init__(self, state: SiteState, peers: PeerClient) -> None:
         super().__init__(state, peers)
-        self._billing: set[asyncio.Task[Spent]] = set()
+        self._billing: set[asyncio.Task[SpentUsage]] = set()
         self._kept: dict[_Key, deque[list[StoppedAttempt]]] = {}
 
     def note_run(self, run: Run, outcome: RequestOutcome, turn: QueueTurn) -> None:
@@ -80,7 +80,7 @@ class LateUsage(StoppedWorkObserver):
         if len(self._kept) > REQUESTS_MAX:
             del self._kept[next(iter(self._kept))]
 
-    async def hand_over(self, sender: SiteId, tenant: str, request_id: str) -> Spent:
+    async def hand_over(self, sender: SiteId, tenant: str, request_id: str) -> SpentUsage:
         """Return what was done for a request of that site, only once."""
         for pause_s in ARRIVAL_PAUSES_S:
             await asyncio.sleep(pause_s)
@@ -106,14 +106,14 @@ class LateUsage(StoppedWorkObserver):
             self._count(outcome, UNKNOWN, now)
             return
 
-        def count(task: asyncio.Task[Spent]) -> None:
+        def count(task: asyncio.Task[SpentUsage]) -> None:
             self._state.usage.under_way -= outcome.is_awaited
             self._count(outcome, UNKNOWN if task.cancelled() else task.result(), now)
 
         self._state.usage.under_way += outcome.is_awaited
         self._await_end(outcome, model.name).add_done_callback(count)
 
-    def _await_end(self, outcome: RequestOutcome, model: str) -> asyncio.Task[Spent]:
+    def _await_end(self, outcome: RequestOutcome, model: str) -> asyncio.Task[SpentUsage]:
         """Keep the request's place until its model has stopped, or a client that hangs up could start any number."""
         task = asyncio.create_task(_add_up_last(outcome.stopped_attempts, model, monotonic_s()))
         self._billing.add(task)
@@ -124,7 +124,7 @@ class LateUsage(StoppedWorkObserver):
             task.add_done_callback(lambda _: limits.free_place(outcome.account))
         return task
 
-    def _count(self, outcome: RequestOutcome, spent: Spent, now: float) -> None:
+    def _count(self, outcome: RequestOutcome, spent: SpentUsage, now: float) -> None:
         usage = NO_USAGE.plus(spent.ran)
         compute_us = spent.ran.compute_us
         if not outcome.has_parts:
@@ -138,7 +138,7 @@ class LateUsage(StoppedWorkObserver):
             self._state.metrics.of_application(outcome.application).add_tokens(usage)
             self._state.application_limits.charge(outcome.account, tokens)
 
-    async def _ask_site(self, remote: RemoteSite, headers: dict[str, str]) -> Spent:
+    async def _ask_site(self, remote: RemoteSite, headers: dict[str, str]) -> SpentUsage:
         deadline = monotonic_s() + link_limit_s(ASKING_S_MAX, remote.link_s)
         try:
             answer = await self._peers.call(
@@ -146,14 +146,14 @@ class LateUsage(StoppedWorkObserver):
             )
         except AtollError:
             return UNKNOWN
-        return Spent(read_report(answer.headers.get(OUTCOME_HEADER)), is_partial=answer.status != HTTPStatus.OK)
+        return SpentUsage(read_report(answer.headers.get(OUTCOME_HEADER)), is_partial=answer.status != HTTPStatus.OK)
 
 
 def _limits_concurrency(outcome: RequestOutcome) -> bool:
     return outcome.permit is not None and outcome.permit.limits_concurrency
 
 
-async def _add_up_last(attempts: list[StoppedAttempt], model: str, left_s: float) -> Spent:
+async def _add_up_last(attempts: list[StoppedAttempt], model: str, left_s: float) -> SpentUsage:
     await asyncio.sleep(UNWINDING_S)
     since_s = left_s - TOGETHER_S
     last = [attempt for attempt in attempts if attempt.stopped_s >= since_s]

@@ -18,13 +18,13 @@ from agent.features.backups.drivers.backup_folder import BackupFolder, StoredBac
 from agent.features.backups.logic.backup_order import BackupOrder, BackupWritten
 from agent.features.backups.logic.backup_plan import Holder
 from agent.features.backups.logic.backup_signing import Backup, sign_backup
-from agent.features.backups.settings import BackupsPart
+from agent.features.backups.settings import BackupsSection
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.state_entries import StateFolder
 from agent.logic.audit.sample_access import access_decision
 from agent.wire.backup_messages import BackupDescription, SampleSet
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import pack, unpack
 
 WRITE_S_MAX: Final = 4 * 3600.0
@@ -54,7 +54,7 @@ class BackupMaker:
         core, settings = self._core, self._core.settings
         wanted: list[SampleSet] = []
         damaged: list[str] = []
-        if settings.get_section(BackupsPart).samples:
+        if settings.get_section(BackupsSection).samples:
             await asyncio.to_thread(
                 require_readable, settings.state_dir, [StateFolder.SAMPLES], "unset backups.samples"
             )
@@ -70,7 +70,7 @@ class BackupMaker:
             config=str(core.config or DEFAULT_PATH),
             state_dir=str(settings.state_dir),
             socket=str(settings.admin_socket),
-            recipients=settings.get_section(BackupsPart).recipients,
+            recipients=settings.get_section(BackupsSection).recipients,
             datasets=datasets,
             places=tuple(sorted(places)),
             groups=core.site.trust.groups,
@@ -100,7 +100,7 @@ class BackupMaker:
             omitted=tuple(sample_set.dataset for sample_set in wanted if sample_set not in samples),
             damaged=tuple(damaged),
         )
-        signed = sign_backup(description, core.signer.sign, Passport(keys.chain))
+        signed = sign_backup(description, core.signer.sign, CertificateChain(keys.chain))
         return await asyncio.to_thread(self._replace_former, Backup(description, keys.identity, signed), draft)
 
     async def _choose_samples(

@@ -15,7 +15,7 @@ _log = logging.getLogger("atoll.backups")
 
 
 @dataclass(frozen=True, slots=True)
-class BackupMemory:
+class BackupMetadata:
     """A row of the table ``meta``."""
 
     began_at: float = 0.0
@@ -26,22 +26,22 @@ class BackupMemory:
     """``backups.folder``, once it has been seen on another disk."""
 
 
-async def load_memory(store: Store) -> BackupMemory:
+async def load_memory(store: Store) -> BackupMetadata:
     """Call it at every start: a database that was damaged begins another history, even if this row was rescued."""
     packed = await read_meta(store, MEMORY_KEY)
     if packed is None:
-        return BackupMemory()
+        return BackupMetadata()
     try:
-        memory = unpack(BackupMemory, packed)
+        memory = unpack(BackupMetadata, packed)
     except Malformed as error:
         _log.warning("the record of this site's backups cannot be read, and begins anew: %s", error)
-        return BackupMemory()
+        return BackupMetadata()
     if store.findings:
         memory = replace(memory, began_at=0.0)
         await save_memory(store, memory)
     return memory
 
 
-async def save_memory(store: Store, memory: BackupMemory) -> None:
+async def save_memory(store: Store, memory: BackupMetadata) -> None:
     """Return when it is on disk."""
     await store.commit([Put("meta", {"key": MEMORY_KEY, "value": pack(memory)})])

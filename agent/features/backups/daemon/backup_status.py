@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final, Literal
 
-from agent.daemon.core.findings import Finding, Reader, Severity
+from agent.daemon.core.findings import Audience, Finding, Severity
 from agent.features.backups.daemon.destinations import Destination
 from agent.features.backups.daemon.dormant import NO_BACKUPS
 from agent.features.backups.logic.backup_signing import Backup
@@ -49,7 +49,7 @@ class Round:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class BackupStatus:
     """The last backup that a destination has confirmed, and what is wrong."""
 
     state: State
@@ -70,27 +70,27 @@ class Standing:
             _SEVERITIES[self.state],
             "; ".join(filter(None, (evidence, self.note))),
             "`atoll backups now` tries immediately (docs/operate/backup.md)",
-            readers=Reader.DOCTOR | Reader.ALERTS,
+            readers=Audience.DOCTOR | Audience.ALERTS,
         )
 
 
-def judge(last: Round | None, began_at: float, every_s: float, now: float, running_s: float) -> Standing:
+def judge(last: Round | None, began_at: float, every_s: float, now: float, running_s: float) -> BackupStatus:
     """Only a backup of the present history counts: that of another has none of the site's present data."""
     if last is None and running_s > FIRST_ROUND_S_MAX:
-        return Standing("none", "the first check since the start does not end; a disk may hang")
+        return BackupStatus("none", "the first check since the start does not end; a disk may hang")
     if last is None:
-        return Standing("waiting", "the first check since the start is under way")
+        return BackupStatus("waiting", "the first check since the start is under way")
     notes = [*last.failures, *last.warnings]
     age_s_max = 2 * every_s + GRACE_S
     held = [backup for backups in last.held.values() for backup in backups if backup.description.began_at == began_at]
     if not held:
         if last.waiting and now - began_at <= age_s_max:
-            return Standing("waiting", last.waiting)
+            return BackupStatus("waiting", last.waiting)
         if last.silent and running_s < MEETING_S:
-            return Standing("waiting", "its holders have not responded since the start")
+            return BackupStatus("waiting", "its holders have not responded since the start")
         if last.silent:
             notes.append(f"no response from {', '.join(last.silent)}, which had its backups")
-        return Standing("none", "; ".join(notes) or last.waiting)
+        return BackupStatus("none", "; ".join(notes) or last.waiting)
 
     good = max(held, key=lambda backup: (backup == last.newest, backup.description.made_at))
     state: State = "at risk" if notes else "good"
@@ -99,4 +99,4 @@ def judge(last: Round | None, began_at: float, every_s: float, now: float, runni
         notes.insert(0, "the next one is overdue")
     notes += filter(None, [last.remark])
     names = sorted(destination.name for destination in last.find_holders(good))
-    return Standing(state, "; ".join(notes), good.description.made_at, tuple(names))
+    return BackupStatus(state, "; ".join(notes), good.description.made_at, tuple(names))

@@ -18,10 +18,10 @@ from agent.logic.membership.roster import LOST
 from agent.wire.backup_messages import (
     BackupCall,
     BackupPiece,
-    BackupPieceWanted,
+    BackupPieceRequest,
     BackupProgress,
     BackupsHeld,
-    BackupsWanted,
+    BackupsRequest,
     DropBackups,
     HoldBackup,
 )
@@ -48,13 +48,13 @@ class OtherSite:
         return name_of(self.core.site, self.site)
 
     async def list_backups(self, reread: bytes | None = None) -> list[Backup]:
-        """Return the intact backups of this site and its former identities; ``reread``: see ``BackupsWanted``."""
-        reply = await self._call(BackupsWanted(reread), BackupsHeld, PIECE_TIMEOUT_S if reread else LIST_TIMEOUT_S)
+        """Return the intact backups of this site and its former identities; ``reread``: see ``BackupsRequest``."""
+        reply = await self._call(BackupsRequest(reread), BackupsHeld, PIECE_TIMEOUT_S if reread else LIST_TIMEOUT_S)
         return await asyncio.to_thread(self._verify, reply)
 
     async def list_damaged(self) -> list[Backup]:
         """Return those whose files it can no longer read as they were."""
-        reply = await self._call(BackupsWanted(wants_damaged=True), BackupsHeld, LIST_TIMEOUT_S)
+        reply = await self._call(BackupsRequest(wants_damaged=True), BackupsHeld, LIST_TIMEOUT_S)
         return await asyncio.to_thread(self._verify, reply)
 
     def _verify(self, reply: BackupsHeld) -> list[Backup]:
@@ -72,7 +72,7 @@ class OtherSite:
 
     async def read_piece(self, backup: Backup, offset: int) -> bytes:
         """Return the next part of the file."""
-        return (await self._call(BackupPieceWanted(backup.digest, offset), BackupPiece, PIECE_TIMEOUT_S)).piece
+        return (await self._call(BackupPieceRequest(backup.digest, offset), BackupPiece, PIECE_TIMEOUT_S)).piece
 
     async def drop(self, digests: Collection[bytes]) -> None:
         """Delete these backups, and damaged ones."""

@@ -10,32 +10,32 @@ from agent.config.settings import SiteSettings
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.dormant_feature import WAKE, Dormant
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.findings import Finding, Reader
-from agent.features.backups.settings import BackupsPart
+from agent.daemon.core.findings import Audience, Finding
+from agent.features.backups.settings import BackupsSection
 from agent.logic.site.restored_state import SiteCapabilities
 from agent.wire.backup_messages import BackupCall
 from agent.wire.questions import LAST_BACKUP
 
 MEMORY_KEY: Final = "backups"
-"""The row of the table ``meta`` with the ``BackupMemory``."""
+"""The row of the table ``meta`` with the ``BackupMetadata``."""
 NO_BACKUPS: Final = Finding(
     "backups",
     "not_measured",
     "this site makes no scheduled backups",
     "set backups.recipients (docs/operate/backup.md)",
-    readers=Reader.DOCTOR | Reader.ALERTS,
+    readers=Audience.DOCTOR | Audience.ALERTS,
 )
 VIEWS: Final = [View("backups", "Backups", "backups.js", "viewer", position=82)]
 
 
 def announce_backups(capabilities: SiteCapabilities, settings: SiteSettings) -> SiteCapabilities:
     """Privacy budgets and the statements about erasures depend on what the backups have."""
-    part = settings.get_section(BackupsPart)
+    part = settings.get_section(BackupsSection)
     return replace(capabilities, makes_backups=bool(part.recipients), backs_up_samples=part.samples)
 
 
 def _is_used(core: Core) -> bool:
-    return bool(core.settings.get_section(BackupsPart).recipients) or os.path.exists(core.settings.backups_dir)  # noqa: PTH110 - never raises
+    return bool(core.settings.get_section(BackupsSection).recipients) or os.path.exists(core.settings.backups_dir)  # noqa: PTH110 - never raises
 
 
 DORMANT: Final = Dormant(

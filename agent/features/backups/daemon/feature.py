@@ -18,13 +18,13 @@ from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import SiteKeys
-from agent.features.backups.daemon.backup_metadata import BackupMemory, load_memory
-from agent.features.backups.daemon.backup_status import Standing
+from agent.features.backups.daemon.backup_metadata import BackupMetadata, load_memory
+from agent.features.backups.daemon.backup_status import BackupStatus
 from agent.features.backups.daemon.dormant import VIEWS
 from agent.features.backups.daemon.fleet_report import list_last_backups, tell_last_backup
 from agent.features.backups.daemon.held_backups import HeldBackups
 from agent.features.backups.logic.answers import BackupList, FetchedBackup, MadeBackup
-from agent.features.backups.settings import BackupsPart
+from agent.features.backups.settings import BackupsSection
 from agent.foundation.errors import NotFound, Refused
 from agent.foundation.ids import ID_BYTES
 from agent.wire.messagepack_codec import pack
@@ -61,7 +61,7 @@ class AdminBackups:
         self._core = core
         self._audit = audit
         self._keys = keys
-        self._memory = BackupMemory()
+        self._memory = BackupMetadata()
         self._schedule: BackupSchedule | None = None
         self._has_schedule = asyncio.Event()
         self._fetching = asyncio.Lock()
@@ -74,7 +74,7 @@ class AdminBackups:
 
     def reconfigure(self, settings: SiteSettings) -> None:
         """Load the schedule when it is first wanted, because its modules take memory."""
-        if settings.get_section(BackupsPart).recipients and self._schedule is None:
+        if settings.get_section(BackupsSection).recipients and self._schedule is None:
             from agent.features.backups.daemon.backup_creation import BackupMaker  # noqa: PLC0415
             from agent.features.backups.daemon.schedule import BackupSchedule  # noqa: PLC0415
 
@@ -87,10 +87,10 @@ class AdminBackups:
         assert self._schedule is not None
         await self._schedule.keep_running()
 
-    def standing(self) -> Standing:
+    def standing(self) -> BackupStatus:
         """Say how well the site is backed up."""
-        if self._schedule is None or not self._core.settings.get_section(BackupsPart).recipients:
-            return Standing("off")
+        if self._schedule is None or not self._core.settings.get_section(BackupsSection).recipients:
+            return BackupStatus("off")
         return self._schedule.standing()
 
     async def _list_own(self) -> BackupList:
@@ -102,7 +102,7 @@ class AdminBackups:
         return BackupList(backups=[entry.row() for entry in found], unanswered=unanswered)
 
     async def _back_up_now(self) -> MadeBackup:
-        if self._schedule is None or not self._core.settings.get_section(BackupsPart).recipients:
+        if self._schedule is None or not self._core.settings.get_section(BackupsSection).recipients:
             raise Refused(
                 "this site makes no scheduled backups",
                 why="backups.recipients is not set",

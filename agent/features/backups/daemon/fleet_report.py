@@ -6,7 +6,7 @@ from typing import Any, Final
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import living_names
-from agent.features.backups.daemon.backup_status import Standing
+from agent.features.backups.daemon.backup_status import BackupStatus
 from agent.features.backups.daemon.held_backups import HeldBackups
 from agent.foundation.errors import UsageError
 from agent.wire.answers.backups import FleetBackups, LastBackup, SiteBackup
@@ -20,7 +20,7 @@ ABSENT_MAX: Final = 200
 
 
 async def tell_last_backup(
-    judge: Callable[[], Standing], held: HeldBackups, arguments: Mapping[str, Any], _by: str
+    judge: Callable[[], BackupStatus], held: HeldBackups, arguments: Mapping[str, Any], _by: str
 ) -> LastBackup:
     """Answer ``LAST_BACKUP``. Sizes stay here, because they tell how many samples there are."""
     if not has_type(arguments, AbsentSites):

@@ -16,7 +16,7 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.features.backups.drivers.backup_folder import BackupFolder, StoredBackup
 from agent.features.backups.logic.backup_plan import LOSS_KEPT_S, make_room
 from agent.features.backups.logic.backup_signing import Backup, verify_backup
-from agent.features.backups.settings import BackupsPart
+from agent.features.backups.settings import BackupsSection
 from agent.foundation.disk_space import FREE_BYTES_MIN
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.foundation.ids import SiteId
@@ -25,10 +25,10 @@ from agent.wire.backup_messages import (
     BACKUPS_MAX,
     BackupCall,
     BackupPiece,
-    BackupPieceWanted,
+    BackupPieceRequest,
     BackupProgress,
     BackupsHeld,
-    BackupsWanted,
+    BackupsRequest,
     DropBackups,
     HoldBackup,
 )
@@ -85,9 +85,9 @@ class HeldBackups:
                 backup = verify_backup(message.backup, self._core.first_keys.root)
                 self._check_offer(caller, backup)
                 return BackupProgress(await self._write(partial(self._receive, backup, message.offset, message.piece)))
-            case BackupsWanted():
+            case BackupsRequest():
                 return await asyncio.to_thread(self._list_wanted, caller, message)
-            case BackupPieceWanted():
+            case BackupPieceRequest():
                 return await asyncio.to_thread(self._read_piece, caller, message)
             case DropBackups():
                 await self._write(partial(self._drop, caller, message.digests))
@@ -129,7 +129,7 @@ class HeldBackups:
 
     def _plan_room(self, backup: Backup) -> list[StoredBackup]:
         """Return the site's own older backups that give way to this one. Those of other identities never do."""
-        hold_mib = self._core.settings.get_section(BackupsPart).hold_mib
+        hold_mib = self._core.settings.get_section(BackupsSection).hold_mib
         own = {
             stored.backup.description: stored
             for stored in self._list_for(backup.identity)
@@ -151,7 +151,7 @@ class HeldBackups:
             return []
         return self._folder.list_for(caller.claims.name, (caller.site, *caller.claims.replaces), present_name)
 
-    def _list_wanted(self, caller: Identity, wanted: BackupsWanted) -> BackupsHeld:
+    def _list_wanted(self, caller: Identity, wanted: BackupsRequest) -> BackupsHeld:
         backups = [
             stored.backup.signed
             for stored in self._list_for(caller)
@@ -173,7 +173,7 @@ class HeldBackups:
         with as_store_fault("the backups of other sites cannot be read"):
             return await asyncio.to_thread(read_times)
 
-    def _read_piece(self, caller: Identity, wanted: BackupPieceWanted) -> BackupPiece:
+    def _read_piece(self, caller: Identity, wanted: BackupPieceRequest) -> BackupPiece:
         for stored in self._list_for(caller):
             if stored.backup.digest == wanted.digest:
                 places = stored.backup.description.places

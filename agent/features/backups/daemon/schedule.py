@@ -22,15 +22,15 @@ from agent.daemon.core.feature_interface import Core
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.features.backups.daemon.backup_creation import HOLDERS_TRIED_MAX, BackupMaker
-from agent.features.backups.daemon.backup_metadata import BackupMemory, save_memory
-from agent.features.backups.daemon.backup_status import Round, Standing, judge
+from agent.features.backups.daemon.backup_metadata import BackupMetadata, save_memory
+from agent.features.backups.daemon.backup_status import BackupStatus, Round, judge
 from agent.features.backups.daemon.destinations import Destination, OperatorFolder, OtherSite
 from agent.features.backups.daemon.residency import list_labels
 from agent.features.backups.daemon.search import search_backups
 from agent.features.backups.drivers.backup_folder import StoredBackup
 from agent.features.backups.logic.backup_plan import Holder, find_period, rank_holders, select_surplus
 from agent.features.backups.logic.backup_signing import Backup
-from agent.features.backups.settings import BackupsPart
+from agent.features.backups.settings import BackupsSection
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused, StoreFault
 from agent.foundation.ids import SiteId
@@ -54,7 +54,7 @@ _log = logging.getLogger("atoll.backups")
 class BackupSchedule:
     """Runs one round at a time."""
 
-    def __init__(self, core: Core, maker: BackupMaker, memory: BackupMemory) -> None:
+    def __init__(self, core: Core, maker: BackupMaker, memory: BackupMetadata) -> None:
         self._core = core
         self._maker = maker
         self._memory = memory
@@ -70,10 +70,10 @@ class BackupSchedule:
         self._reread_at = -math.inf
         self._has_searched = False
 
-    def standing(self) -> Standing:
+    def standing(self) -> BackupStatus:
         """Judge the last round. It reads only memory."""
         site = self._core.site
-        every_s = self._core.settings.get_section(BackupsPart).every_hours * 3600
+        every_s = self._core.settings.get_section(BackupsSection).every_hours * 3600
         if site.transfers.text:
             every_s = max(every_s, 86_400)
         return judge(self._last, self._memory.began_at, every_s, wall_s(), monotonic_s() - self._started_at)
@@ -83,7 +83,7 @@ class BackupSchedule:
         while True:
             await asyncio.sleep(LOOK_S)
             async with self._one_at_a_time:
-                if not self._core.settings.get_section(BackupsPart).recipients:
+                if not self._core.settings.get_section(BackupsSection).recipients:
                     self._last = self._circumstances = None
                     self._started_at = monotonic_s()
                 elif monotonic_s() >= self._next_at or self._circumstances != self._observe():
@@ -114,7 +114,7 @@ class BackupSchedule:
         return self._core.reloading.wanted, site.identity.claims, self._find_period(wall_s()), is_closed, starts
 
     def _find_period(self, at: float) -> int:
-        every_s = self._core.settings.get_section(BackupsPart).every_hours * 3600
+        every_s = self._core.settings.get_section(BackupsSection).every_hours * 3600
         return find_period(self._core.site.identity.claims.name, every_s, at)
 
     async def _run_round(self, *, is_ordered: bool) -> Round:
@@ -129,7 +129,7 @@ class BackupSchedule:
             _log.warning("the scheduled backup is incomplete; atoll doctor says why")
         self._last = outcome
         self._circumstances = circumstances
-        wait_s = FOLDER_CHECK_S if self._core.settings.get_section(BackupsPart).folder else SITES_CHECK_S
+        wait_s = FOLDER_CHECK_S if self._core.settings.get_section(BackupsSection).folder else SITES_CHECK_S
         if outcome.failures:
             wait_s = self._retry_s
         self._retry_s = RETRY.next_s(self._retry_s) if outcome.failures else RETRY.first_s
@@ -137,7 +137,7 @@ class BackupSchedule:
         return outcome
 
     async def _reconcile(self, outcome: Round, *, is_ordered: bool) -> None:
-        core, settings = self._core, self._core.settings.get_section(BackupsPart)
+        core, settings = self._core, self._core.settings.get_section(BackupsSection)
         began_at = self._memory.began_at or wall_s()
         await self._remember(replace(self._memory, began_at=began_at, holders=self._list_holders()))
         rereads = monotonic_s() - self._reread_at >= REREAD_S
@@ -196,7 +196,7 @@ class BackupSchedule:
         return hmac.new(key, text_of(self._core.config or DEFAULT_PATH).encode(), "sha256").hexdigest()
 
     def _compute_terms(self, labels: set[tuple[str, ...]], settings_file: str) -> bytes:
-        settings, claims = self._core.settings.get_section(BackupsPart), self._core.site.identity.claims
+        settings, claims = self._core.settings.get_section(BackupsSection), self._core.site.identity.claims
         site = (claims.name, claims.jurisdiction, self._memory.began_at)
         residency = (sorted(labels), self._core.site.trust.groups, bool(settings.folder))
         return sha256(orjson.dumps([settings.recipients, settings.samples, site, residency, settings_file])).digest()
@@ -219,7 +219,7 @@ class BackupSchedule:
 
     def _rank_members(self) -> list[Holder]:
         """Return the sites that may hold a backup, those that run first."""
-        site, settings = self._core.site, self._core.settings.get_section(BackupsPart)
+        site, settings = self._core.site, self._core.settings.get_section(BackupsSection)
         allowed = []
         for member in site.swim.members().values():
             identity, record = site.identities.get(member.site), member.record
@@ -245,7 +245,7 @@ class BackupSchedule:
 
     def _choose_holders(self, outcome: Round) -> list[Holder]:
         """As ``_rank_members``, but raise ``Refused`` if none of them runs."""
-        settings = self._core.settings.get_section(BackupsPart)
+        settings = self._core.settings.get_section(BackupsSection)
         holders = self._rank_members()
         outcome.lacks_holders = sum(holder.is_alive for holder in holders) < settings.copies
         if not any(holder.is_alive for holder in holders):
@@ -321,7 +321,7 @@ class BackupSchedule:
             offset = received_bytes
 
     async def _drop_surplus(self, outcome: Round, newest: Backup, *, has_sent: bool) -> None:
-        settings = self._core.settings.get_section(BackupsPart)
+        settings = self._core.settings.get_section(BackupsSection)
         everywhere = (backup.description for backups in outcome.held.values() for backup in backups)
         # The samples of a removed data set are not lost when they have expired.
         collecting = (name for name, dataset in self._core.settings.datasets.items() if dataset.collect)
@@ -369,7 +369,7 @@ class BackupSchedule:
             holders.append(new.site)
         await self._remember(replace(self._memory, holders=tuple(dict.fromkeys(holders))[-HOLDERS_REMEMBERED_MAX:]))
 
-    async def _remember(self, memory: BackupMemory) -> None:
+    async def _remember(self, memory: BackupMetadata) -> None:
         if memory != self._memory:
             await save_memory(self._core.store, memory)
             self._memory = memory

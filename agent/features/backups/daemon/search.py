@@ -13,7 +13,7 @@ from agent.features.backups.daemon.destinations import OperatorFolder, OtherSite
 from agent.features.backups.drivers.backup_folder import compute_digest
 from agent.features.backups.logic.answers import HeldBackup
 from agent.features.backups.logic.backup_signing import Backup
-from agent.features.backups.settings import BackupsPart
+from agent.features.backups.settings import BackupsSection
 from agent.foundation.errors import AtollError, Corruption, Unreachable
 from agent.foundation.fleet_answers import Unanswered
 
@@ -54,7 +54,7 @@ async def search_backups(core: Core) -> tuple[list[FoundBackup], list[Unanswered
             note(backup).holders.append(holder)
 
     answers = await ask_fleet(living_names(core.site), ask, offline=core.questions.list_offline(), sites_max=None)
-    if folder := core.settings.get_section(BackupsPart).folder:
+    if folder := core.settings.get_section(BackupsSection).folder:
         try:
             for stored in await OperatorFolder(core, folder).list_files():
                 note(stored.backup).file = stored.path

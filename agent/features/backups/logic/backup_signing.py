@@ -12,7 +12,7 @@ from agent.features.backups.logic.answers import BackupRow
 from agent.foundation.errors import Refused
 from agent.logic.identity.certificates import Identity, is_signed_with, read_passport
 from agent.wire.backup_messages import DESCRIPTION_BYTES_MAX, BackupDescription, SignedBackup
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import pack, unpack
 
 _PURPOSE: Final = b"atoll backup description 1\0"
@@ -45,7 +45,9 @@ class Backup:
         )
 
 
-def sign_backup(description: BackupDescription, sign: Callable[[bytes], bytes], passport: Passport) -> SignedBackup:
+def sign_backup(
+    description: BackupDescription, sign: Callable[[bytes], bytes], passport: CertificateChain
+) -> SignedBackup:
     """Sign with the key that ``passport`` certifies."""
     body = pack(description)
     return SignedBackup(body, sign(_PURPOSE + body), passport)

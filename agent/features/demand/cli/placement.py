@@ -6,7 +6,7 @@ from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, ScalingReports
 from agent.cli.models.unknown_locations import describe_unknown_places
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_table, print_unanswered
 from agent.foundation.errors import NotFound
-from agent.wire.answers.placement import CopyList, HostCheck, ModelDemand, PlacementReport
+from agent.wire.answers.placement import HostCheck, ModelDemand, PlacementReport, ReplicaList
 from agent.wire.catalog_documents import Deployment
 
 
@@ -28,7 +28,7 @@ class PlacementReports(ScalingReports):
         """A site that has a former version loads the new one at once."""
         if not super().waits_for_request(deployment):
             return False
-        models = CopyList.read(self._client.get("/1/placement/copies", model=deployment.model)).models
+        models = ReplicaList.read(self._client.get("/1/placement/copies", model=deployment.model)).models
         return not any(model.holders for model in models)
 
     def why_no_host(self, deployment: Deployment) -> str:

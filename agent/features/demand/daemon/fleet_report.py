@@ -19,16 +19,16 @@ from agent.foundation.fleet_answers import FleetAnswers
 from agent.logic.membership.member import REACHABLE
 from agent.logic.site.site import Site
 from agent.wire.answers.placement import (
-    CopyList,
     LocatedDemand,
-    ModelCopies,
     ModelDemand,
+    ModelReplicas,
     PlacementReport,
     Placements,
     RegionDemand,
+    ReplicaList,
 )
 from agent.wire.capability_levels import Capability, supports
-from agent.wire.question_types import ModelWanted
+from agent.wire.question_types import ModelQuery
 from agent.wire.questions import PLACEMENT
 
 WAIT_S: Final = 5.0
@@ -61,7 +61,7 @@ class FleetPlacement:
 
     async def show_copies(self, request: web.Request) -> web.Response:
         """``GET /1/placement/copies[?model=NAME]``: what gossip tells, without asking any site."""
-        return answer(CopyList(models=self._list_models(request.query.get("model", ""))))
+        return answer(ReplicaList(models=self._list_models(request.query.get("model", ""))))
 
     async def show(self, request: web.Request) -> web.Response:
         """``GET /1/placement[?model=NAME]``; docs/publish/placement.md has the keys."""
@@ -110,11 +110,11 @@ class FleetPlacement:
             return f"sites of an older release cannot wait for a load: {name_some(self._site, older)}"
         return "a replica needs a successor"
 
-    def _list_models(self, name: str) -> list[ModelCopies]:
+    def _list_models(self, name: str) -> list[ModelReplicas]:
         self._site.placement.catch_up(monotonic_s())
         surroundings = get_placement(self._site).surroundings
         return [
-            ModelCopies(
+            ModelReplicas(
                 model=model,
                 replicas_min=surroundings.offered[model].deployment.replicas_min,
                 replicas_max=terms.replicas_max,
@@ -125,7 +125,7 @@ class FleetPlacement:
         ]
 
     async def _ask(self, model: str) -> _Answers:
-        arguments: ModelWanted = {"model": model} if model else {}
+        arguments: ModelQuery = {"model": model} if model else {}
 
         async def ask(site: str) -> Placements:
             placements = await self._questions.ask(site, PLACEMENT, arguments)

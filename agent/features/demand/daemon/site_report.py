@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from agent.daemon.api.data_provenance import RECIPIENT
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.drivers.system.clock import monotonic_s
 from agent.features.demand.logic.demand_placement import SitePlacement
 from agent.features.demand.logic.dormant import DormantPlacement
@@ -119,7 +119,7 @@ def check_placement(site: Site) -> Iterator[Finding]:
                 f"no site takes a replica of model {model} that is needed" + (f": {reason}" if has_searched else ""),
                 f"atoll model status {model} shows what the sites lack",
                 scope="models" if has_searched else "elsewhere",
-                readers=Reader.ALL if has_searched else Reader.DOCTOR,
+                readers=Audience.ALL if has_searched else Audience.DOCTOR,
                 alert_key=f"placement {model}",
             )
     surroundings = get_placement(site).surroundings

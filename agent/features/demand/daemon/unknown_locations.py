@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.site_names import NAMED_MAX
 from agent.logic.catalog.deployment_site_matching import list_unknown_places
 from agent.wire.catalog_documents import Deployment
@@ -31,5 +31,5 @@ def check_places(core: Core) -> Iterator[Finding]:
             "advice",
             f"deployment.{model}: no {', '.join(places[:NAMED_MAX])} is known",
             f"it gets the model once it joins; otherwise correct the name in atoll get deployment {model}",
-            readers=Reader.DOCTOR,
+            readers=Audience.DOCTOR,
         )

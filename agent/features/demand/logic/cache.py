@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from agent.features.demand.logic.demand import START_BYTES_PER_S, Demand, Worth
-from agent.features.demand.logic.environment import CopyStage, Surroundings
-from agent.features.demand.logic.events import Emit, GiveUp, Take
+from agent.features.demand.logic.demand import START_BYTES_PER_S, Demand, ReplicaBenefit
+from agent.features.demand.logic.environment import CopyStage, Environment
+from agent.features.demand.logic.events import Emit, EvictReplica, LoadReplica
 
 DOWNLOAD_BYTES_PER_S: Final = 1e9
 """One second of saved latency pays for a download of this size."""
@@ -48,7 +48,7 @@ BLOCKED_S: Final = 300.0
 
 
 @dataclass(slots=True)
-class Copy:
+class Replica:
     """A model that this site has taken."""
 
     reason: str
@@ -65,15 +65,15 @@ class Eviction(NamedTuple):
     """Their worth, as far as it counts against that model."""
 
 
-class Cache:
+class ReplicaCache:
     """Owns the copies."""
 
-    def __init__(self, surroundings: Surroundings, demand: Demand, emit: Emit) -> None:
+    def __init__(self, surroundings: Environment, demand: Demand, emit: Emit) -> None:
         self._surroundings = surroundings
         self._demand = demand
         self._emit = emit
-        self.copies: dict[str, Copy] = {}
-        self._ranking: list[tuple[str, Worth]] = []
+        self.copies: dict[str, Replica] = {}
+        self._ranking: list[tuple[str, ReplicaBenefit]] = []
         self._ranked_at = -math.inf
         self._used_bytes: int | None = None
         self._kept_bytes: int | None = None
@@ -88,9 +88,9 @@ class Cache:
         """Take a model in place of others."""
         for victim in eviction.models:
             self.evict(victim, f"{model} needs its memory", now)
-        self.copies[model] = Copy(reason, "arriving", now)
+        self.copies[model] = Replica(reason, "arriving", now)
         self.forget_sums()
-        self._emit(Take(model, reason))
+        self._emit(LoadReplica(model, reason))
 
     def evict(self, model: str, reason: str, now: float) -> None:
         """Give up a copy that still has some use."""
@@ -102,7 +102,7 @@ class Cache:
         del self.copies[model]
         self.forget_sums()
         self._demand.note_given_up(model)
-        self._emit(GiveUp(model, reason))
+        self._emit(EvictReplica(model, reason))
 
     def follow_site(self, now: float) -> None:
         """Note how far each copy is, and drop those that may not be here any more."""
@@ -218,10 +218,12 @@ class Cache:
         load_s = self._surroundings.terms[model].memory_bytes / START_BYTES_PER_S
         return copy.stage == "ready" and now - copy.since >= max(TURN_S, load_s)
 
-    def _choose_victims(self, model: str, movable: Iterable[tuple[str, Worth]], *, is_late: bool) -> Eviction | None:
+    def _choose_victims(
+        self, model: str, movable: Iterable[tuple[str, ReplicaBenefit]], *, is_late: bool
+    ) -> Eviction | None:
         terms = self._surroundings.terms
         missing_bytes = terms[model].memory_bytes - self.free_bytes
-        chosen: list[tuple[str, Worth]] = []
+        chosen: list[tuple[str, ReplicaBenefit]] = []
         for other, worth in movable:
             chosen.append((other, worth))
             missing_bytes -= terms[other].memory_bytes
@@ -242,7 +244,7 @@ class Cache:
                 lost_s_per_s += max(worth.saved_s_per_s, 0.0)
         return Eviction(tuple(victims), lost_s_per_s)
 
-    def _rank(self, now: float) -> list[tuple[str, Worth]]:
+    def _rank(self, now: float) -> list[tuple[str, ReplicaBenefit]]:
         """Return the copies that need not stay, the least useful for its memory first."""
         if now != self._ranked_at:
             terms = self._surroundings.terms
@@ -253,7 +255,7 @@ class Cache:
             self._ranked_at = now
         return self._ranking
 
-    def _may_evict(self, model: str, worth: Worth, now: float, *, is_urgent: bool) -> bool:
+    def _may_evict(self, model: str, worth: ReplicaBenefit, now: float, *, is_urgent: bool) -> bool:
         copy = self.copies[model]
         if copy.stage != "ready":
             return copy.stage == "paused"

@@ -5,12 +5,20 @@ from collections import defaultdict
 from dataclasses import dataclass, replace
 from typing import Final
 
-from agent.features.demand.logic.cache import Cache
+from agent.features.demand.logic.cache import ReplicaCache
 from agent.features.demand.logic.demand import START_S, Demand
-from agent.features.demand.logic.environment import Surroundings
+from agent.features.demand.logic.environment import Environment
 from agent.features.demand.logic.events import Emit, Send
 from agent.foundation.ids import SiteId
-from agent.wire.placement_messages import AMOUNT_MAX, ROWS_MAX, Claim, ClaimVerdicts, CopyClaims, CopyWanted, Verdict
+from agent.wire.placement_messages import (
+    AMOUNT_MAX,
+    ROWS_MAX,
+    Claim,
+    ClaimVerdicts,
+    ReplicaClaims,
+    ReplicaRequest,
+    Verdict,
+)
 
 AGAIN_S: Final = 3.0
 """Least time between two claims for one model, unless a request waits."""
@@ -32,7 +40,7 @@ class _Sent:
     claim: Claim
     coordinator: SiteId
     at: float
-    wanted: CopyWanted | None
+    wanted: ReplicaRequest | None
     refused_since: float
     verdict: Verdict | None = None
     has_arrived: bool = False
@@ -41,7 +49,7 @@ class _Sent:
 class Claims:
     """The last claim for each model."""
 
-    def __init__(self, surroundings: Surroundings, demand: Demand, cache: Cache, emit: Emit) -> None:
+    def __init__(self, surroundings: Environment, demand: Demand, cache: ReplicaCache, emit: Emit) -> None:
         self._surroundings = surroundings
         self._demand = demand
         self._cache = cache
@@ -58,7 +66,7 @@ class Claims:
                 return
         self._send(self._describe(model, now), None, now)
 
-    def claim_wanted(self, sender: SiteId, wanted: CopyWanted, now: float) -> None:
+    def claim_wanted(self, sender: SiteId, wanted: ReplicaRequest, now: float) -> None:
         """Claim a copy that a site has asked for."""
         sent = self._sent.get(wanted.model)
         if sent is not None and sent.verdict is None:
@@ -107,7 +115,7 @@ class Claims:
         """Send the new claims."""
         for coordinator, claims in self._outbox.items():
             for first in range(0, len(claims), ROWS_MAX):
-                self._emit(Send(coordinator, CopyClaims(tuple(claims[first : first + ROWS_MAX]))))
+                self._emit(Send(coordinator, ReplicaClaims(tuple(claims[first : first + ROWS_MAX]))))
         self._outbox.clear()
 
     def is_refused(self, model: str, now: float) -> bool:
@@ -115,7 +123,7 @@ class Claims:
         sent = self._sent.get(model)
         return sent is not None and sent.verdict == "no" and now < sent.at + 2 * AGAIN_S_MAX
 
-    def is_wish_refused(self, wanted: CopyWanted, now: float) -> bool:
+    def is_wish_refused(self, wanted: ReplicaRequest, now: float) -> bool:
         """Whether it has lately refused a copy that was wanted for the same reason."""
         if not self.is_refused(wanted.model, now):
             return False
@@ -124,7 +132,7 @@ class Claims:
             return sent.claim.replaces is not None
         return sent.claim.stage == "awaited" and now < sent.at + REFUSAL_S
 
-    def answered(self, call: CopyClaims, reply: object, now: float) -> None:
+    def answered(self, call: ReplicaClaims, reply: object, now: float) -> None:
         """Act on the verdicts."""
         verdicts = reply.verdicts if isinstance(reply, ClaimVerdicts) else ()
         for index, claim in enumerate(call.claims):
@@ -162,7 +170,7 @@ class Claims:
         is_below = len(surroundings.holders(claim.model)) < surroundings.terms[claim.model].replicas_max
         return "yes" if is_below or claim.stage == "awaited" else "wait"
 
-    def _take(self, model: str, wanted: CopyWanted | None, now: float) -> None:
+    def _take(self, model: str, wanted: ReplicaRequest | None, now: float) -> None:
         cache = self._cache
         eviction = cache.find_room(model, now, is_late=cache.is_late(model, now), is_urgent=wanted is not None)
         if eviction is None and wanted is not None and wanted.is_overdue:
@@ -207,7 +215,7 @@ class Claims:
         lower, higher = sorted(told.requests_per_s * told.saving_s for told in (before, claim))
         return higher > CHANGE_FACTOR * lower + self._cache.rent_s_per_s(claim.model)
 
-    def _send(self, claim: Claim, wanted: CopyWanted | None, now: float) -> None:
+    def _send(self, claim: Claim, wanted: ReplicaRequest | None, now: float) -> None:
         coordinator = self._surroundings.coordinator(claim.model)
         before = self._sent.get(claim.model)
         refused_since = math.inf

@@ -1,15 +1,15 @@
 """The demand that one site sees, and what a copy at that site is worth to it.
 
-Worth is latency saved: seconds for each second. The same formula values a copy that the site has and one that it
-lacks, so taking a model does not change its worth, and cannot be the reason to give it up again.
+A replica's benefit is latency saved: seconds for each second. The same formula values a copy that the site has and one
+that it lacks, so taking a model does not change its worth, and cannot be the reason to give it up again.
 """
 
 import math
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from agent.features.demand.logic.environment import Label, Neighbor, Surroundings
-from agent.features.demand.logic.estimates import WINDOWS_S, FadingSum, RecentMean, RequestRate
+from agent.features.demand.logic.environment import Environment, Label, Neighbor
+from agent.features.demand.logic.estimates import WINDOWS_S, DecayingSum, RecentMean, RequestRate
 from agent.features.demand.logic.referred_demand import ReferredDemand
 from agent.foundation.ids import SiteId
 from agent.wire.placement_messages import LABELS_MAX, ModelCounts, Referral
@@ -39,7 +39,7 @@ BURSTY_EVICTIONS: Final = 2.5
 """A model that was lately evicted so often comes in bursts. Its long-term rate counts, so a pause does not evict it."""
 
 
-class Worth(NamedTuple):
+class ReplicaBenefit(NamedTuple):
     """What a copy at this site does for the requests that it gets, or would get."""
 
     requests_per_s: float = 0.0
@@ -61,7 +61,7 @@ class Flow:
 
     own: RequestRate = field(default_factory=RequestRate)
     received: RequestRate = field(default_factory=RequestRate)
-    runs_for_others: FadingSum = field(default_factory=lambda: FadingSum(SHOWN_WINDOW_S))
+    runs_for_others: DecayingSum = field(default_factory=lambda: DecayingSum(SHOWN_WINDOW_S))
     """Only shown. Unlike a ``RequestRate`` it does not begin at its full height, so those of all sites add up."""
     referred: ReferredDemand = field(default_factory=ReferredDemand)
     run_s: RecentMean = field(default_factory=RecentMean)
@@ -109,8 +109,8 @@ class ModelDemand:
 
     flows: dict[Label, Flow] = field(default_factory=dict)
     used_at: float = -math.inf
-    forwarded_bytes: FadingSum = field(default_factory=lambda: FadingSum(DAY_S))
-    evictions: FadingSum = field(default_factory=lambda: FadingSum(EVICTIONS_REMEMBERED_S))
+    forwarded_bytes: DecayingSum = field(default_factory=lambda: DecayingSum(DAY_S))
+    evictions: DecayingSum = field(default_factory=lambda: DecayingSum(EVICTIONS_REMEMBERED_S))
     credit_s: float = 0.0
     """What a copy would lately have saved beyond the price of its memory."""
     credited_at: float = -math.inf
@@ -129,7 +129,7 @@ class ModelDemand:
 class Demand:
     """The demand for each model."""
 
-    def __init__(self, surroundings: Surroundings) -> None:
+    def __init__(self, surroundings: Environment) -> None:
         self._surroundings = surroundings
         self.models: dict[str, ModelDemand] = {}
         self.span_s = 0.0
@@ -203,7 +203,7 @@ class Demand:
             return START_S + self._surroundings.terms[model].file_bytes / START_BYTES_PER_S
         return nearest.rtt_s + max(flow.overhead_s.value, FORWARD_S) - flow.slowness_s(now)
 
-    def worth(self, model: str, now: float, told_to: SiteId | None = None) -> Worth:
+    def worth(self, model: str, now: float, told_to: SiteId | None = None) -> ReplicaBenefit:
         """Value a copy at this site. With ``told_to``, leave out the figures that this other site may not hear."""
         surroundings = self._surroundings
         requests_per_s = saved_s_per_s = 0.0
@@ -230,4 +230,4 @@ class Demand:
             if expected_per_s:
                 saved_s_per_s += expected_per_s * (referred_s_per_s / referred_per_s - flow.slowness_s(now))
             is_late |= flow.is_late(now)
-        return Worth(requests_per_s, saved_s_per_s, is_late, is_last)
+        return ReplicaBenefit(requests_per_s, saved_s_per_s, is_late, is_last)

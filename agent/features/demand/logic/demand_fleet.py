@@ -49,7 +49,7 @@ class _Selection:
 
 
 class DemandFleet:
-    """The part of ``agent.features.demand.logic.environment.Surroundings`` that is about other sites."""
+    """The part of ``agent.features.demand.logic.environment.Environment`` that is about other sites."""
 
     def __init__(
         self, claims: Claims, swim: Swim, identities: KnownIdentities, index: MemberIndex, shortlists: ReplicaShortlists
@@ -129,7 +129,7 @@ class DemandFleet:
         """Whether another site that may take the model lists a key as refused."""
         return key in self._refusing and not self._selection(model).selected.isdisjoint(self._refusing[key])
 
-    # --- see ``Surroundings`` --------------------------------------------------------------------
+    # --- see ``Environment`` --------------------------------------------------------------------
     def nearest_copy(self, model: str, label: Label) -> Neighbor | None:
         """Also a copy that its site is handing over."""
         sites = self._sites

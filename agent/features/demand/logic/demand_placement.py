@@ -4,18 +4,25 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Final, assert_never
 
-from agent.features.demand.logic.events import Answered, Called, Event, GiveUp, Respond, Send, Take
+from agent.features.demand.logic.events import Answered, Called, Event, EvictReplica, LoadReplica, Respond, Send
 from agent.features.demand.logic.former_versions import FormerVersions
-from agent.features.demand.logic.holder_record_fetch import HolderNews
+from agent.features.demand.logic.holder_record_fetch import HolderRecordFetch
 from agent.features.demand.logic.machine import DemandPlacement
-from agent.features.demand.logic.site_environment import SiteSurroundings
+from agent.features.demand.logic.site_environment import SiteEnvironment
 from agent.foundation.ids import SiteId
 from agent.logic.site.model_load_overrides import NameAndVersion
 from agent.logic.site.models.scaling_machine import Loadable, Offered, ScalingHost, ScalingMachine
-from agent.logic.site.site_events_and_effects import CallEnded, GatewayChanged, Noted, SendReply
+from agent.logic.site.site_events_and_effects import CallEnded, GatewayChanged, LogMessage, SendReply
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.model_inventory import unplaced_key
-from agent.wire.placement_messages import CopyAnswer, CopyWanted, DemandCounted, HostFound, NoHostFound, PlacementCall
+from agent.wire.placement_messages import (
+    DemandCounted,
+    HostFound,
+    NoHostFound,
+    PlacementCall,
+    ReplicaReply,
+    ReplicaRequest,
+)
 
 CALL_TIMEOUT_S: Final = 5.0
 
@@ -25,7 +32,7 @@ class SitePlacement(ScalingMachine):
 
     def __init__(self, host: ScalingHost, now: float) -> None:
         super().__init__(host, now)
-        self.surroundings = surroundings = SiteSurroundings(host)
+        self.surroundings = surroundings = SiteEnvironment(host)
         self.machine = DemandPlacement(surroundings, now)
         surroundings.taken = self.machine.cache.copies
         self._swim = host.swim
@@ -36,7 +43,7 @@ class SitePlacement(ScalingMachine):
         self._ask = host.ask
         self._update_models = host.update_models
         self._unplaced = frozenset[str]()
-        self._news = HolderNews(host.swim, host.ask, host.take_record)
+        self._news = HolderRecordFetch(host.swim, host.ask, host.take_record)
 
     @property
     def offered(self) -> Mapping[str, Offered]:
@@ -49,7 +56,7 @@ class SitePlacement(ScalingMachine):
         return bool(self.surroundings.taken)
 
     def needs_replica(self, model: str) -> bool:
-        """Its deployment is not the only reason; see ``SiteSurroundings.terms``."""
+        """Its deployment is not the only reason; see ``SiteEnvironment.terms``."""
         return bool(self.surroundings.terms[model].replicas_min)
 
     def list_hosts(self, model: str) -> Iterable[SiteId]:
@@ -153,16 +160,16 @@ class SitePlacement(ScalingMachine):
                     unsent.append(effect)
                 case Respond(call, reply):
                     self._emit(SendReply(call, reply))
-                case Take(model, reason):
-                    self._emit(Noted(f"this site takes model {model}: {reason}"))
-                case GiveUp():
+                case LoadReplica(model, reason):
+                    self._emit(LogMessage(f"this site takes model {model}: {reason}"))
+                case EvictReplica():
                     self._give_up(effect)
                 case HostFound() | NoHostFound():
                     self._emit(effect)
                 case _:
                     assert_never(effect)
         is_news |= self.machine.searches.unplaced != self._unplaced
-        if is_news or any(isinstance(effect, Take | GiveUp) for effect in effects):
+        if is_news or any(isinstance(effect, LoadReplica | EvictReplica) for effect in effects):
             self._update_models(now)
         for sent in unsent:
             self.step(Answered(sent, None), now)
@@ -179,7 +186,9 @@ class SitePlacement(ScalingMachine):
         """Ask the sites whose copies are not as gossip has told."""
         surroundings = self.surroundings
         match event:
-            case Answered(Send(site, CopyWanted(model)), CopyAnswer(is_ready=True)) if model in surroundings.offered:
+            case Answered(Send(site, ReplicaRequest(model)), ReplicaReply(is_ready=True)) if (
+                model in surroundings.offered
+            ):
                 if site not in surroundings.other_holders(model):
                     self._news.fetch(site)
             case DemandCounted(_, rows):
@@ -190,8 +199,8 @@ class SitePlacement(ScalingMachine):
             case _:
                 pass
 
-    def _give_up(self, effect: GiveUp) -> None:
-        self._emit(Noted(f"this site gives up model {effect.model}: {effect.reason}"))
+    def _give_up(self, effect: EvictReplica) -> None:
+        self._emit(LogMessage(f"this site gives up model {effect.model}: {effect.reason}"))
         if not self.surroundings.why_excluded(effect.model):  # a copy that the catalog has moved is handed over
             self._stand_ins.forget(effect.model)
 

@@ -13,7 +13,7 @@ CopyStage = Literal["arriving", "paused", "ready", "blocked"]
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class ScalingSpec:
     """A deployment that follows demand, and the size of its model."""
 
     replicas_min: int
@@ -31,11 +31,11 @@ class Neighbor(NamedTuple):
     is_higher_tier: bool = False
 
 
-class Surroundings(Protocol):
+class Environment(Protocol):
     """Reading changes nothing."""
 
     me: SiteId
-    terms: Mapping[str, Terms]
+    terms: Mapping[str, ScalingSpec]
     """All models that follow demand, by name."""
 
     # --- this site ---

@@ -102,7 +102,7 @@ class RecentMean:
             self.samples = min(self.samples + samples, SAMPLES_REMEMBERED)
 
 
-class FadingSum:
+class DecayingSum:
     """A sum whose terms fade with a time constant."""
 
     __slots__ = ("_added_at", "_sum", "_window_s")

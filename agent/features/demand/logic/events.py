@@ -42,7 +42,7 @@ class Respond:
 
 
 @dataclass(frozen=True, slots=True)
-class Take:
+class LoadReplica:
     """Fetch and serve a model."""
 
     model: str
@@ -50,7 +50,7 @@ class Take:
 
 
 @dataclass(frozen=True, slots=True)
-class GiveUp:
+class EvictReplica:
     """Stop serving a model, once its requests are answered."""
 
     model: str
@@ -58,5 +58,5 @@ class GiveUp:
 
 
 Event = DemandCounted | Called | Answered | Woke
-Effect = Send | Respond | Take | GiveUp | HostFound | NoHostFound
+Effect = Send | Respond | LoadReplica | EvictReplica | HostFound | NoHostFound
 Emit = Callable[[Effect], None]

@@ -4,8 +4,8 @@ from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
 from agent.features.demand.logic.cache import MARGIN
-from agent.features.demand.logic.demand import SHOWN_WINDOW_S, Flow, Worth
-from agent.features.demand.logic.environment import Label, Surroundings
+from agent.features.demand.logic.demand import SHOWN_WINDOW_S, Flow, ReplicaBenefit
+from agent.features.demand.logic.environment import Environment, Label
 from agent.features.demand.logic.machine import DemandPlacement
 from agent.features.demand.logic.referrals import is_overloaded
 
@@ -34,7 +34,7 @@ class Explanation(NamedTuple):
     """Its own requests have a residency that no copy meets, and the model may have no further copy."""
 
 
-def explain(machine: DemandPlacement, surroundings: Surroundings, model: str, now: float) -> Explanation | None:
+def explain(machine: DemandPlacement, surroundings: Environment, model: str, now: float) -> Explanation | None:
     """Return None if the site has neither a copy nor demand."""
     if model not in surroundings.terms:
         return None
@@ -94,7 +94,7 @@ def _is_asked(flow: Flow, now: float) -> bool:
     return now - flow.own.counted_at < SHOWN_WINDOW_S
 
 
-def _is_shut_out(machine: DemandPlacement, surroundings: Surroundings, model: str, now: float) -> bool:
+def _is_shut_out(machine: DemandPlacement, surroundings: Environment, model: str, now: float) -> bool:
     """The searches cannot tell: a site accepts each time, until the coordinator has refused again."""
     if len(surroundings.holders(model)) < surroundings.terms[model].replicas_max:
         return False
@@ -107,7 +107,7 @@ def _is_shut_out(machine: DemandPlacement, surroundings: Surroundings, model: st
     )
 
 
-def _why_present(machine: DemandPlacement, model: str, worth: Worth, now: float) -> str:
+def _why_present(machine: DemandPlacement, model: str, worth: ReplicaBenefit, now: float) -> str:
     if reason := machine.cache.why_kept(model):
         return reason
     copy = machine.cache.copies[model]
@@ -123,7 +123,7 @@ def _why_present(machine: DemandPlacement, model: str, worth: Worth, now: float)
 
 
 def _why_absent(
-    machine: DemandPlacement, surroundings: Surroundings, model: str, worth: Worth, now: float
+    machine: DemandPlacement, surroundings: Environment, model: str, worth: ReplicaBenefit, now: float
 ) -> tuple[str, bool]:
     """Return the reason, and whether it is memory that a worthwhile copy lacks."""
     cache = machine.cache

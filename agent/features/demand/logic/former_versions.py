@@ -6,7 +6,7 @@ that. Sites that have not tried hear of it by gossip, unless the version has wor
 
 from typing import NamedTuple
 
-from agent.features.demand.logic.site_environment import SiteSurroundings
+from agent.features.demand.logic.site_environment import SiteEnvironment
 from agent.logic.site.models.lifecycle import SiteModels
 from agent.logic.site.models.member_index import MemberIndex
 from agent.wire.gateway_control_messages import model_key
@@ -22,7 +22,7 @@ class _Former(NamedTuple):
 class FormerVersions:
     """For the models that follow demand."""
 
-    def __init__(self, surroundings: SiteSurroundings, site_models: SiteModels, index: MemberIndex) -> None:
+    def __init__(self, surroundings: SiteEnvironment, site_models: SiteModels, index: MemberIndex) -> None:
         self._surroundings = surroundings
         self._site_models = site_models
         self._index = index

@@ -11,7 +11,7 @@ from typing import Final
 from agent.features.demand.logic.events import Send
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.placement_messages import CopyAnswer, CopyWanted
+from agent.wire.placement_messages import ReplicaReply, ReplicaRequest
 
 FIRST_HOSTS: Final = 12
 FURTHER_HOSTS: Final = 20
@@ -19,7 +19,7 @@ FURTHER_HOSTS: Final = 20
 ASK_AGAIN_S: Final = 1.0
 PATIENT_ROUNDS: Final = 2
 """After so many rounds, a request no longer waits for a copy to fall idle."""
-SILENT: Final = CopyAnswer("later", "it does not respond")
+SILENT: Final = ReplicaReply("later", "it does not respond")
 
 
 class HostSearch:
@@ -28,11 +28,11 @@ class HostSearch:
     def __init__(self, model: str, due_at: float, *, is_awaited: bool, is_check: bool = False) -> None:
         self.model = model
         self.is_check = is_check
-        """See ``CopyWanted``; it ends when a request comes."""
+        """See ``ReplicaRequest``; it ends when a request comes."""
         self.due_at = due_at
         self.asked: Send | None = None
         """The call whose answer is outstanding."""
-        self.refusals: dict[SiteId, CopyAnswer] = {}
+        self.refusals: dict[SiteId, ReplicaReply] = {}
         """Of the present round, or else of the last."""
         self._is_awaited = is_awaited
         self._queue: deque[tuple[SiteId, bool]] = deque()
@@ -66,12 +66,12 @@ class HostSearch:
         site, may_evict = self._queue[0]
         self.due_at = NEVER
         is_overdue = self._is_awaited and self._rounds > PATIENT_ROUNDS
-        self.asked = Send(site, CopyWanted(self.model, self._is_awaited, may_evict, self.is_check, is_overdue))
+        self.asked = Send(site, ReplicaRequest(self.model, self._is_awaited, may_evict, self.is_check, is_overdue))
         return self.asked
 
     def answered(self, reply: object, now: float) -> bool:
         """Take the answer; returns whether the site has accepted."""
-        answer = reply if isinstance(reply, CopyAnswer) else SILENT
+        answer = reply if isinstance(reply, ReplicaReply) else SILENT
         self.asked = None
         if answer.verdict == "accepted":
             self.due_at = now + ASK_AGAIN_S

@@ -15,14 +15,14 @@ from collections import defaultdict, deque
 from collections.abc import Iterable
 from typing import Final, assert_never
 
-from agent.features.demand.logic.cache import Cache, Copy
+from agent.features.demand.logic.cache import Replica, ReplicaCache
 from agent.features.demand.logic.claims import Claims
 from agent.features.demand.logic.demand import Demand
-from agent.features.demand.logic.environment import Surroundings
+from agent.features.demand.logic.environment import Environment
 from agent.features.demand.logic.events import Answered, Called, Effect, Event, Respond, Send
 from agent.features.demand.logic.referrals import Referrals
-from agent.features.demand.logic.replica_count import CopyCount
-from agent.features.demand.logic.replica_handback import Returns
+from agent.features.demand.logic.replica_count import ReplicaCount
+from agent.features.demand.logic.replica_handback import ReplicaHandback
 from agent.features.demand.logic.searches import Searches
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -30,14 +30,14 @@ from agent.wire.placement_messages import (
     REASON_CHARS_MAX,
     Claim,
     ClaimVerdicts,
-    CopyAnswer,
-    CopyClaims,
-    CopyWanted,
     DemandCounted,
     DemandReferred,
     ModelsDeclined,
     PlacementCall,
     PlacementReply,
+    ReplicaClaims,
+    ReplicaReply,
+    ReplicaRequest,
     Verdict,
 )
 
@@ -45,29 +45,29 @@ DECIDE_EVERY_S: Final = 2.0
 REJOIN_S: Final = 5.0
 """After its start, a site needs this time to hear which copies exist."""
 MEMORY_IN_USE: Final = "models that are in use fill its memory"
-_FULL: Final = CopyAnswer("full", "replicas_max is reached by replicas that cannot get this request")
-_CHECK_ANSWERS: Final[dict[Verdict | None, CopyAnswer]] = {
-    "yes": CopyAnswer("accepted"),
-    "wait": CopyAnswer("accepted"),
+_FULL: Final = ReplicaReply("full", "replicas_max is reached by replicas that cannot get this request")
+_CHECK_ANSWERS: Final[dict[Verdict | None, ReplicaReply]] = {
+    "yes": ReplicaReply("accepted"),
+    "wait": ReplicaReply("accepted"),
     "no": _FULL,
-    None: CopyAnswer("later", "it is asking the model's coordinator"),
+    None: ReplicaReply("later", "it is asking the model's coordinator"),
 }
 
 
 class DemandPlacement:
     """The machine (``Machine[Event, Effect]``)."""
 
-    def __init__(self, surroundings: Surroundings, now: float) -> None:
+    def __init__(self, surroundings: Environment, now: float) -> None:
         self._surroundings = surroundings
         self._effects: deque[Effect] = deque()
         emit = self._effects.append
         self.demand = Demand(surroundings)
-        self.cache = Cache(surroundings, self.demand, emit)
+        self.cache = ReplicaCache(surroundings, self.demand, emit)
         self.claims = Claims(surroundings, self.demand, self.cache, emit)
         self.searches = Searches(surroundings, self._count_of, emit)
         self._referrals = Referrals(surroundings, self.demand, self.cache, emit)
-        self._returns = Returns(surroundings, self.cache, emit)
-        self._counts: defaultdict[str, CopyCount] = defaultdict(lambda: CopyCount(surroundings.allows))
+        self._returns = ReplicaHandback(surroundings, self.cache, emit)
+        self._counts: defaultdict[str, ReplicaCount] = defaultdict(lambda: ReplicaCount(surroundings.allows))
         self._earnings: dict[str, tuple[int, float]] = {}
         """Since the last decision, by model: the requests that a copy would have answered, and the seconds saved."""
         self._decide_at = now
@@ -76,7 +76,7 @@ class DemandPlacement:
     def adopt(self, models: Iterable[str], now: float) -> None:
         """Keep models that the site has served before its restart, or before they began to follow demand."""
         for model in models:
-            self.cache.copies.setdefault(model, Copy("it was served here before", "arriving", now))
+            self.cache.copies.setdefault(model, Replica("it was served here before", "arriving", now))
 
     def step(self, event: Event, now: float) -> list[Effect]:
         """Handle one event."""
@@ -180,9 +180,9 @@ class DemandPlacement:
         match message:
             case DemandReferred():
                 return self._take_referrals(sender, message, now)
-            case CopyWanted():
+            case ReplicaRequest():
                 return self._consider(sender, message, now)
-            case CopyClaims(claims):
+            case ReplicaClaims(claims):
                 return ClaimVerdicts(tuple(self._judge(sender, claim, now) for claim in claims))
             case _:
                 assert_never(message)
@@ -191,11 +191,11 @@ class DemandPlacement:
         match sent.message:
             case DemandReferred():
                 self._referrals.answered(sent.site, sent.message, reply, now)
-            case CopyWanted() if sent.message.is_returned:
+            case ReplicaRequest() if sent.message.is_returned:
                 self._returns.answered(sent.site, sent.message, reply)
-            case CopyWanted():
+            case ReplicaRequest():
                 self.searches.answered(sent, reply, now)
-            case CopyClaims():
+            case ReplicaClaims():
                 self.claims.answered(sent.message, reply, now)
             case _:
                 assert_never(sent.message)
@@ -217,30 +217,30 @@ class DemandPlacement:
                     self._referrals.pass_on(referral, now)
         return ModelsDeclined(tuple(declined))
 
-    def _consider(self, sender: SiteId, wanted: CopyWanted, now: float) -> CopyAnswer:
+    def _consider(self, sender: SiteId, wanted: ReplicaRequest, now: float) -> ReplicaReply:
         surroundings = self._surroundings
         model = wanted.model
         if model not in surroundings.terms:
-            return CopyAnswer("later", "the deployment has not arrived")
+            return ReplicaReply("later", "the deployment has not arrived")
         if reason := surroundings.why_unable(model) or (surroundings.why_doubtful(model) if wanted.is_check else ""):
-            return CopyAnswer("never", reason[:REASON_CHARS_MAX])
+            return ReplicaReply("never", reason[:REASON_CHARS_MAX])
         if (copy := self.cache.copies.get(model)) is not None:
-            return CopyAnswer("accepted", is_ready=copy.stage == "ready")
+            return ReplicaReply("accepted", is_ready=copy.stage == "ready")
         return self._consider_new(sender, wanted, now)
 
-    def _consider_new(self, sender: SiteId, wanted: CopyWanted, now: float) -> CopyAnswer:
+    def _consider_new(self, sender: SiteId, wanted: ReplicaRequest, now: float) -> ReplicaReply:
         model = wanted.model
         too_large = self.cache.why_too_large(model)
         if too_large and (wanted.is_returned or not self._returns.can_make_room(model, now)):
-            return CopyAnswer("never", too_large)
+            return ReplicaReply("never", too_large)
         if wanted.is_check:
             return _CHECK_ANSWERS[self.claims.check(model, now)]
         if too_large:
             self._returns.note_crowded(now)
-            return CopyAnswer("later", "another site is taking over the replicas that fill its memory")
+            return ReplicaReply("later", "another site is taking over the replicas that fill its memory")
         return self._claim_wanted(sender, wanted, now)
 
-    def _claim_wanted(self, sender: SiteId, wanted: CopyWanted, now: float) -> CopyAnswer:
+    def _claim_wanted(self, sender: SiteId, wanted: ReplicaRequest, now: float) -> ReplicaReply:
         model = wanted.model
         if self.claims.is_wish_refused(wanted, now):
             return _FULL
@@ -248,16 +248,16 @@ class DemandPlacement:
         if eviction is None and wanted.is_overdue:
             eviction = self.cache.find_turn(model, now)
         if eviction is None or (eviction.models and not wanted.may_evict):
-            return CopyAnswer("later", MEMORY_IN_USE)
+            return ReplicaReply("later", MEMORY_IN_USE)
         self.claims.claim_wanted(sender, wanted, now)
-        return CopyAnswer("accepted")
+        return ReplicaReply("accepted")
 
     def _judge(self, sender: SiteId, claim: Claim, now: float) -> Verdict:
         if claim.model not in self._surroundings.terms:
             return "wait"
         return self._count_of(claim.model, now).judge(sender, claim, now)
 
-    def _count_of(self, model: str, now: float) -> CopyCount:
+    def _count_of(self, model: str, now: float) -> ReplicaCount:
         count = self._counts[model]
         count.follow(self._surroundings.holders(model), self._surroundings.terms[model].replicas_max, now)
         return count

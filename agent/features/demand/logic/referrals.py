@@ -4,9 +4,9 @@ from collections import defaultdict
 from dataclasses import dataclass
 from typing import Final
 
-from agent.features.demand.logic.cache import Cache
+from agent.features.demand.logic.cache import ReplicaCache
 from agent.features.demand.logic.demand import FORWARD_S, SAMPLES_MIN, Demand, Flow
-from agent.features.demand.logic.environment import Label, Neighbor, Surroundings
+from agent.features.demand.logic.environment import Environment, Label, Neighbor
 from agent.features.demand.logic.events import Emit, Send
 from agent.foundation.ids import SiteId
 from agent.wire.placement_messages import AMOUNT_MAX, ROWS_MAX, DemandReferred, ModelCounts, ModelsDeclined, Referral
@@ -43,7 +43,7 @@ def is_overloaded(flow: Flow, now: float) -> bool:
 class Referrals:
     """Gathers requests, and sends them now and then."""
 
-    def __init__(self, surroundings: Surroundings, demand: Demand, cache: Cache, emit: Emit) -> None:
+    def __init__(self, surroundings: Environment, demand: Demand, cache: ReplicaCache, emit: Emit) -> None:
         self._surroundings = surroundings
         self._demand = demand
         self._cache = cache

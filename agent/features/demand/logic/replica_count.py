@@ -22,11 +22,11 @@ REFUSAL_KEPT_S: Final = 60.0
 """Longer than the pauses between the checks of a balancer or a client."""
 
 
-class CopyCount:
+class ReplicaCount:
     """The copies of one model."""
 
     def __init__(self, allows: Callable[[Label, SiteId], bool]) -> None:
-        """``allows``: see ``Surroundings``."""
+        """``allows``: see ``Environment``."""
         self._allows = allows
         self._holders: Collection[SiteId] = frozenset()
         self._replicas_max = 0

@@ -9,11 +9,11 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final
 
-from agent.features.demand.logic.cache import Cache
-from agent.features.demand.logic.environment import Surroundings
+from agent.features.demand.logic.cache import ReplicaCache
+from agent.features.demand.logic.environment import Environment
 from agent.features.demand.logic.events import Emit, Send
 from agent.foundation.ids import SiteId
-from agent.wire.placement_messages import CopyAnswer, CopyWanted
+from agent.wire.placement_messages import ReplicaReply, ReplicaRequest
 
 HOSTS_ASKED: Final = 3
 """The largest sites that have no copy."""
@@ -36,10 +36,10 @@ class _Offer:
         return now < self.failed_at + PAUSE_S and (self.was_crowded or not is_crowded)
 
 
-class Returns:
+class ReplicaHandback:
     """The site that accepts is asked again until its copy is ready. This one then goes as any surplus copy does."""
 
-    def __init__(self, surroundings: Surroundings, cache: Cache, emit: Emit) -> None:
+    def __init__(self, surroundings: Environment, cache: ReplicaCache, emit: Emit) -> None:
         self._surroundings = surroundings
         self._cache = cache
         self._emit = emit
@@ -73,13 +73,13 @@ class Returns:
                 self._offers[model] = _Offer(failed_at=now, was_crowded=is_crowded)
             else:
                 offer.is_asked = True
-                self._emit(Send(host, CopyWanted(model, is_awaited=False, may_evict=True, is_returned=True)))
+                self._emit(Send(host, ReplicaRequest(model, is_awaited=False, may_evict=True, is_returned=True)))
 
-    def answered(self, site: SiteId, wanted: CopyWanted, reply: object) -> None:
+    def answered(self, site: SiteId, wanted: ReplicaRequest, reply: object) -> None:
         """Take a site's answer."""
         offer = self._offers[wanted.model]
         offer.is_asked = False
-        if isinstance(reply, CopyAnswer) and reply.verdict == "accepted":
+        if isinstance(reply, ReplicaReply) and reply.verdict == "accepted":
             offer.accepted_by = site
         else:
             offer.declined.add(site)

@@ -4,10 +4,10 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from agent.features.demand.logic.environment import Label, Surroundings
+from agent.features.demand.logic.environment import Environment, Label
 from agent.features.demand.logic.events import Emit, Send
 from agent.features.demand.logic.host_search import ASK_AGAIN_S, HostSearch
-from agent.features.demand.logic.replica_count import CopyCount
+from agent.features.demand.logic.replica_count import ReplicaCount
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.placement_messages import REASON_CHARS_MAX, HostFound, NoHostFound
@@ -34,7 +34,7 @@ _Key = tuple[str, Label | None]
 class Searches:
     """Begins, continues and ends the searches."""
 
-    def __init__(self, surroundings: Surroundings, count_of: Callable[[str, float], CopyCount], emit: Emit) -> None:
+    def __init__(self, surroundings: Environment, count_of: Callable[[str, float], ReplicaCount], emit: Emit) -> None:
         self._surroundings = surroundings
         self._count_of = count_of
         self._emit = emit

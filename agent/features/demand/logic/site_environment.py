@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from agent.features.demand.logic.demand_fleet import DemandFleet
-from agent.features.demand.logic.environment import CopyStage, Terms
+from agent.features.demand.logic.environment import CopyStage, ScalingSpec
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.deployment_site_matching import why_not_here
 from agent.logic.catalog.rollout import UNASKED
@@ -24,8 +24,8 @@ REPLACED_MAX: Final = 2
 """Failing copies that get a successor. A model that fails everywhere must not spread to all sites."""
 
 
-class SiteSurroundings(DemandFleet):
-    """The ``agent.features.demand.logic.environment.Surroundings`` of a real site."""
+class SiteEnvironment(DemandFleet):
+    """The ``agent.features.demand.logic.environment.Environment`` of a real site."""
 
     def __init__(self, host: ScalingHost) -> None:
         super().__init__(host.claims, host.swim, host.identities, host.index, host.versions.shortlists)
@@ -34,7 +34,7 @@ class SiteSurroundings(DemandFleet):
         self._rollouts = host.rollouts
         self._overrides = host.overrides
         self._settings = host.settings
-        self.terms: Mapping[str, Terms] = {}
+        self.terms: Mapping[str, ScalingSpec] = {}
         self.room_bytes = 0
         self.taken: Collection[str] = ()
         """The models of which the machine has a copy."""
@@ -134,7 +134,7 @@ class SiteSurroundings(DemandFleet):
                 offered[model] = Offered(deployment, current, tuple(sorted(counted)))
         return offered
 
-    def _terms_of(self, offered: Offered) -> Terms:
+    def _terms_of(self, offered: Offered) -> ScalingSpec:
         deployment = offered.deployment
         replicas_min = deployment.replicas_min
         model = deployment.model
@@ -142,7 +142,7 @@ class SiteSurroundings(DemandFleet):
         if is_handed_over or not self._index.all_follow_demand:  # an older site cannot wait for a load
             replicas_min = max(replicas_min, 1)
         version = offered.version
-        return Terms(
+        return ScalingSpec(
             replicas_min, deployment.replicas_max, deployment.idle_s, version.bytes, self._memory_bytes(version)
         )
 
@@ -176,7 +176,7 @@ class SiteSurroundings(DemandFleet):
     def _item(self, model: str) -> ModelState | None:
         return self._site_models.items.get(model_key(model, self.offered[model].version.version))
 
-    # --- see ``Surroundings`` --------------------------------------------------------------------
+    # --- see ``Environment`` --------------------------------------------------------------------
     @property
     def is_metered(self) -> bool:
         """As this site's ``link`` says."""

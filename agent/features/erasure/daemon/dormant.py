@@ -7,7 +7,7 @@ from aiohttp import web
 
 from agent.daemon.core.dormant_feature import WAKE, Dormant
 from agent.daemon.core.feature_interface import Core
-from agent.features.erasure.settings import ErasurePart
+from agent.features.erasure.settings import ErasureSection
 from agent.foundation.state_entries import StateFolder
 from agent.wire.erasure_messages import ErasureCall
 
@@ -15,7 +15,7 @@ from agent.wire.erasure_messages import ErasureCall
 def _is_used(core: Core) -> bool:
     settings = core.settings
     folders = (settings.samples_dir, settings.state_dir / StateFolder.ERASURES)
-    return settings.get_section(ErasurePart).is_given or any(map(os.path.exists, folders))
+    return settings.get_section(ErasureSection).is_given or any(map(os.path.exists, folders))
 
 
 DORMANT: Final = Dormant(

@@ -33,8 +33,8 @@ from agent.wire.erasure_messages import (
     ErasureRecords,
     OrderList,
     OrderSecrets,
-    OrdersWanted,
-    SecretsWanted,
+    OrdersRequest,
+    SecretsRequest,
 )
 from agent.wire.mesh_calls import Declined, Reply
 
@@ -117,11 +117,11 @@ class Exchange:
 
     async def _compare_with(self, other: Identity) -> bool:
         book = self._book
-        listed = await self.call(other, OrdersWanted(digest=book.digest()), OrderList)
+        listed = await self.call(other, OrdersRequest(digest=book.digest()), OrderList)
         if listed.ids is None:
             return listed.is_informed
         while lacking := [erasure for erasure in listed.ids if erasure not in book.orders]:
-            await book.keep(await self.call(other, OrdersWanted(tuple(lacking[:BATCH_MAX])), ErasureRecords))
+            await book.keep(await self.call(other, OrdersRequest(tuple(lacking[:BATCH_MAX])), ErasureRecords))
             if lacking[0] not in book.orders:
                 raise Malformed(f"{other.claims.name} lists an erasure that it does not send")
         unsent = sorted(book.orders.keys() - set(listed.ids))
@@ -142,7 +142,7 @@ class Exchange:
         for other in asked + (others[start:] + others[:start])[:SEARCHED_MAX]:
             with suppress(Unreachable, Refused, Malformed):
                 for batch in batches([erasure for erasure in ids if erasure not in book.secrets]):
-                    reply = await self.call(other, SecretsWanted(batch), OrderSecrets)
+                    reply = await self.call(other, SecretsRequest(batch), OrderSecrets)
                     await self._open_envelopes({erasure: sent for erasure, sent in reply.secrets if erasure in batch})
 
     async def _open_envelopes(self, received: dict[bytes, bytes]) -> None:
@@ -203,9 +203,9 @@ class Exchange:
             case ErasureRecords():
                 await book.keep(message)
                 return ErasureRecords()
-            case SecretsWanted():
+            case SecretsRequest():
                 return await self._give_secrets(sender, message.ids)
-            case OrdersWanted():
+            case OrdersRequest():
                 if message.ids:
                     return await book.read_page(message.ids)
                 return OrderList(None if message.digest == book.digest() else tuple(book.orders), book.is_informed)

@@ -11,13 +11,13 @@ from agent.drivers.mesh.server import Handle
 from agent.features.erasure.daemon.exchange import Exchange
 from agent.features.erasure.daemon.order_book import OrderBook
 from agent.features.erasure.daemon.participation import Participation
-from agent.features.erasure.daemon.receipts import ErasureDesk
+from agent.features.erasure.daemon.receipts import AdminErasures
 from agent.features.erasure.daemon.restored_samples import RestoredSamples
 from agent.features.erasure.daemon.upkeep import Upkeep
 from agent.features.learning.daemon.feature import Learning
 from agent.foundation.ids import SiteId
 from agent.wire.erasure_messages import ErasureCall
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.mesh_calls import Call, Reply
 
 
@@ -27,13 +27,13 @@ def wire_erasures(core: Core) -> Feature:
     renewing = core.get_feature(TrustFeature).renewing
     audit = core.get_feature(AuditFeature).log
     access = AccessLog(core.site, audit)
-    book = OrderBook(core, lambda: Passport(renewing.keys.chain))
+    book = OrderBook(core, lambda: CertificateChain(renewing.keys.chain))
     core.lifecycle.close_later(book.close)
     exchange = Exchange(core, book, audit)
     participation = Participation(core, book, exchange, supervisor, access)
     restored = RestoredSamples(core, supervisor, participation, access)
     upkeep = Upkeep(core, book, exchange, participation, restored)
-    desk = ErasureDesk(core, book, exchange, participation, access)
+    desk = AdminErasures(core, book, exchange, participation, access)
 
     def wrap(others: Handle) -> Handle:
         async def handle(sender: SiteId, message: Call) -> Reply:

@@ -31,7 +31,7 @@ from agent.wire.erasure_messages import (
     SignedStatement,
     Statement,
 )
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 
 T = TypeVar("T")
 PAGE_SITES_MAX: Final = 10_000
@@ -41,7 +41,7 @@ PAGE_SITES_MAX: Final = 10_000
 class OrderBook:
     """All keys are the ids of orders. Its methods raise ``StoreFault`` for trouble with the disk."""
 
-    def __init__(self, core: Core, passport: Callable[[], Passport]) -> None:
+    def __init__(self, core: Core, passport: Callable[[], CertificateChain]) -> None:
         self._core = core
         self.passport = passport
         self._path = order_store_path(core.settings.state_dir)

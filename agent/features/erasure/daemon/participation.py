@@ -18,7 +18,7 @@ from agent.features.erasure.daemon.exchange import Exchange, batches
 from agent.features.erasure.daemon.order_book import OrderBook
 from agent.features.erasure.daemon.site_search import Outcome, SiteSearch
 from agent.features.erasure.logic.erasure_orders import may_have_key, open_key
-from agent.features.erasure.settings import ErasurePart
+from agent.features.erasure.settings import ErasureSection
 from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.features.learning.drivers.erasure_journal import Entry, Journal
 from agent.features.learning.drivers.sample_store import read_oldest_time
@@ -66,7 +66,7 @@ class Participation:
 
     def refusal(self, order: Order) -> str:
         """Say why this site does not take part; empty if it does."""
-        consent, site = self._core.settings.get_section(ErasurePart), self._core.site
+        consent, site = self._core.settings.get_section(ErasureSection), self._core.site
         if not may_have_key(order, site.identity, site.trust.groups):
             return OUTSIDE_RESIDENCY
         if not consent.is_given:
@@ -258,7 +258,7 @@ class Participation:
 
     async def _record(self, erasure: bytes, outcome: Outcome) -> None:
         order = self._book.orders[erasure]
-        if name := self._core.settings.get_section(ErasurePart).officers_by_key.get(order.officer):
+        if name := self._core.settings.get_section(ErasureSection).officers_by_key.get(order.officer):
             officer = Requester(f"officer {name} ({order.officer.hex()[:8]})")
         else:
             officer = Requester("", key_id(Ed25519PublicKey.from_public_bytes(order.officer)))

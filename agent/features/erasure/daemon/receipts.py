@@ -37,7 +37,7 @@ from agent.features.erasure.logic.erasure_orders import (
     roster_digest,
 )
 from agent.features.erasure.logic.erasure_receipts import Proof, issue_receipt
-from agent.features.erasure.settings import ErasurePart
+from agent.features.erasure.settings import ErasureSection
 from agent.features.learning.drivers.sample_store import datasets_in, read_key_terms
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.logic.bundles.column_kinds import column_name
@@ -61,7 +61,7 @@ PAUSE_S_MAX: Final = 8.0
 ID_DIGITS_MIN: Final = 8
 
 
-class ErasureDesk:
+class AdminErasures:
     """Takes orders, and gathers receipts."""
 
     def __init__(
@@ -135,7 +135,7 @@ class ErasureDesk:
 
     def _require_officer(self, officer: bytes) -> None:
         if not (
-            officer in self._core.settings.get_section(ErasurePart).officers_by_key
+            officer in self._core.settings.get_section(ErasureSection).officers_by_key
             or self._participation.find_admin(officer)
         ):
             raise Refused(

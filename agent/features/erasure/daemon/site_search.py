@@ -9,7 +9,7 @@ from pathlib import Path
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.system.clock import wall_s
-from agent.features.erasure.settings import ErasurePart
+from agent.features.erasure.settings import ErasureSection
 from agent.features.learning.daemon.erasure import TAP_S, Erasure, search_table
 from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person
@@ -49,7 +49,7 @@ class SiteSearch:
         self._keys = keys
         self._until = until
         self._terms = terms
-        self._excepted = core.settings.get_section(ErasurePart).except_datasets
+        self._excepted = core.settings.get_section(ErasureSection).except_datasets
         self._datasets = {name: part for name, part in core.settings.datasets.items() if name not in self._excepted}
         self._columns = {name: column_name(part.person) for name, part in self._datasets.items()}
         self.outcomes = [

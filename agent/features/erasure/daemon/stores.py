@@ -8,7 +8,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.state.store_interface import Check, StateStore
 from agent.drivers.database.store_checks import check_store, find_quarantined
 from agent.features.erasure.drivers.erasure_order_store import order_store_path
-from agent.features.erasure.settings import ErasurePart
+from agent.features.erasure.settings import ErasureSection
 from agent.foundation.state_entries import StateFolder
 
 
@@ -25,7 +25,7 @@ class Orders(StateStore):
         return find_quarantined(order_store_path(settings.state_dir))
 
     def list_excepted_datasets(self, settings: SiteSettings) -> tuple[str, ...]:
-        return settings.get_section(ErasurePart).except_datasets
+        return settings.get_section(ErasureSection).except_datasets
 
 
 STORES: Final = (Orders(),)

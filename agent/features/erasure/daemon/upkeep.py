@@ -15,7 +15,7 @@ from agent.features.erasure.daemon.exchange import PARTNERS, Exchange
 from agent.features.erasure.daemon.order_book import OrderBook
 from agent.features.erasure.daemon.participation import Participation, is_expired
 from agent.features.erasure.daemon.restored_samples import RestoredSamples
-from agent.features.erasure.settings import ErasurePart
+from agent.features.erasure.settings import ErasureSection
 from agent.foundation.errors import AtollError
 
 LOOK_EVERY_S: Final = 3.0
@@ -57,7 +57,7 @@ class Upkeep:
                 await self._rest(COMPARE_EVERY_S if is_finished else self._retry_s, partners)
 
     def _is_involved(self) -> bool:
-        return self._core.settings.get_section(ErasurePart).is_given or bool(self._book.orders)
+        return self._core.settings.get_section(ErasureSection).is_given or bool(self._book.orders)
 
     def _list_partners(self) -> list[bytes]:
         return [identity.site for identity in self._exchange.list_callable()[:PARTNERS]]
@@ -79,7 +79,7 @@ class Upkeep:
         core, book, exchange = self._core, self._book, self._exchange
         await book.load()
         await self._restored.refresh()
-        has_consented = core.settings.get_section(ErasurePart).is_given
+        has_consented = core.settings.get_section(ErasureSection).is_given
         if has_consented:
             await asyncio.to_thread(keep_former_key, core.settings.identity_dir, core.first_keys.gossip_private)
         # The journal says which orders this site has carried out on a disk that is lost.
@@ -114,7 +114,7 @@ class Upkeep:
             )
         settings = self._core.settings
         if unknown := ", ".join(
-            sorted(set(settings.get_section(ErasurePart).except_datasets) - settings.datasets.keys())
+            sorted(set(settings.get_section(ErasureSection).except_datasets) - settings.datasets.keys())
         ):
             evidence = f"erasure.except_datasets has names that no dataset of the settings has: {unknown}"
             yield Finding("erasure-exceptions", "advice", evidence, "correct them, or erasures reach those datasets")

@@ -12,7 +12,7 @@ from agent.drivers.database.sqlite_files import DamagedContent, Durability, OnDa
 from agent.features.erasure.logic.erasure_orders import order_id, rank_statement, roster_digest
 from agent.foundation.state_entries import StateFolder
 from agent.wire.erasure_messages import Roster, SignedOrder, SignedStatement, Statement
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import pack, unpack
 
 FORMAT: Final = StoreFormat(
@@ -123,7 +123,7 @@ class OrderStore:
         """Return the statements about an order by the ids of their sites."""
         query = "select site, body, signature, passport from statements join sites using (number) where id = ?"
         return {
-            site: SignedStatement(body, signature, unpack(Passport, passport))
+            site: SignedStatement(body, signature, unpack(CertificateChain, passport))
             for site, body, signature, passport in self._db.execute(query, (erasure,))
         }
 

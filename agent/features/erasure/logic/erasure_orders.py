@@ -32,7 +32,7 @@ from agent.wire.erasure_messages import (
     SignedStatement,
     Statement,
 )
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.residency_matching import Group, is_within
 
@@ -118,7 +118,7 @@ def find_position(roster: Roster, identity: Identity) -> int | None:
     return namesake
 
 
-def sign_statement(statement: Statement, sign: Callable[[bytes], bytes], passport: Passport) -> SignedStatement:
+def sign_statement(statement: Statement, sign: Callable[[bytes], bytes], passport: CertificateChain) -> SignedStatement:
     """Sign with a site's key."""
     body = pack(statement)
     return SignedStatement(body, sign(_STATEMENT + body), passport)

@@ -21,7 +21,7 @@ from agent.features.erasure.logic.erasure_orders import (
 from agent.foundation.errors import Malformed, Refused
 from agent.logic.identity.certificates import cluster_id, is_signed_with, read_passport
 from agent.wire.erasure_messages import Roster, SignedOrder, SignedStatement, Statement, UnixTime
-from agent.wire.membership_records import Name, Passport
+from agent.wire.membership_records import CertificateChain, Name
 from agent.wire.messagepack_codec import pack, unpack
 
 FORMAT: Final = "atoll-erasure-receipt-1"
@@ -38,7 +38,7 @@ class Proof:
     """What the issuing site signs."""
 
     root: bytes
-    issuer: Passport
+    issuer: CertificateChain
     at: UnixTime
     order: SignedOrder
     roster: Roster

@@ -7,7 +7,7 @@ from agent.daemon.core.stored_settings import StoredSettingsFeature
 from agent.daemon.models.feature import ModelsFeature
 from agent.features.fleet_settings.daemon.dormant import VIEWS
 from agent.features.fleet_settings.daemon.health import SiteHealth
-from agent.features.fleet_settings.daemon.rollout_driver import SettingsTrials
+from agent.features.fleet_settings.daemon.rollout_driver import SettingsRolloutDriver
 from agent.features.fleet_settings.daemon.status import AdminSettings
 from agent.wire.catalog_documents import FleetSettings
 from agent.wire.questions import SETTINGS_LABELS, SETTINGS_ORIGINS, SETTINGS_REASONS
@@ -17,7 +17,7 @@ def wire_fleet_settings(core: Core) -> Feature:
     """From now on, a reload takes the file together with the documents in effect."""
     settings = core.get_feature(StoredSettingsFeature)
     inference = core.get_feature(ModelsFeature).inference
-    trials = SettingsTrials(core, settings.stored, settings.file, SiteHealth(core, inference))
+    trials = SettingsRolloutDriver(core, settings.stored, settings.file, SiteHealth(core, inference))
     admin = AdminSettings(core, trials)
     settings.file.add_documents = trials.add_documents
     core.effect_runner.on_trust.append(trials.wake)

@@ -25,7 +25,7 @@ from agent.logic.site.site_events_and_effects import SettingsProgressed, Setting
 from agent.logic.upgrades.release_rollout import LOOK_PASSED_S
 from agent.logic.upgrades.settings_state import SettingsState, packed_progress
 from agent.wire.catalog_documents import FleetSettings, Key
-from agent.wire.membership_records import Gate, Stage
+from agent.wire.membership_records import FailedCheck, Stage
 
 _log = logging.getLogger("atoll.settings")
 
@@ -45,14 +45,14 @@ def judge(own: OwnFile, before: Sequence[FleetSettings], after: Sequence[FleetSe
     return Verdict(refusal, needs_restart=True, windows=maintenance.schedule)
 
 
-def stage_word(stage: Stage, gate: Gate) -> str:
+def stage_word(stage: Stage, gate: FailedCheck) -> str:
     """Return a stage as the operator reads it."""
     if stage is Stage.UNABLE:
-        return "unchanged" if gate is Gate.NONE else "refuses"
+        return "unchanged" if gate is FailedCheck.NONE else "refuses"
     return stage.name.lower()
 
 
-class SettingsTrials:
+class SettingsRolloutDriver:
     """Keeps this site's settings as its machine wants them."""
 
     def __init__(self, core: Core, stored: StoredDocuments, file: SettingsFile, health: SiteHealth) -> None:
@@ -181,7 +181,7 @@ class SettingsTrials:
             self._core.driver.feed(told)
         for outcome in machine.state.outcomes:
             if outcome.state != self._logged.get(outcome.id):
-                is_bad = outcome.stage in GONE_BACK or outcome.gate is not Gate.NONE
+                is_bad = outcome.stage in GONE_BACK or outcome.gate is not FailedCheck.NONE
                 word, why = stage_word(outcome.stage, outcome.gate), f": {outcome.reason}" * bool(outcome.reason)
                 level = logging.WARNING if is_bad else logging.INFO
                 _log.log(level, "settings.%s at this site: %s%s", outcome.name, word, why)

@@ -15,7 +15,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.site_names import NAMED_MAX
 from agent.daemon.core.wave_report import check_hold, own_progress, report_checks, wave_report
-from agent.features.fleet_settings.daemon.rollout_driver import SettingsTrials, stage_word
+from agent.features.fleet_settings.daemon.rollout_driver import SettingsRolloutDriver, stage_word
 from agent.features.fleet_settings.logic.answers import (
     SettingsContent,
     SettingsOverview,
@@ -60,7 +60,7 @@ _TOLD = ("failed", "alone", "trying", "refuses", "unchanged", "passed", "ended")
 class AdminSettings:
     """Reads one site's settings, and its view of their rollouts."""
 
-    def __init__(self, core: Core, trials: SettingsTrials) -> None:
+    def __init__(self, core: Core, trials: SettingsRolloutDriver) -> None:
         self._core, self._trials = core, trials
 
     def reasons(self) -> list[str]:

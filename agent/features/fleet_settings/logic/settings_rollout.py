@@ -42,14 +42,14 @@ from agent.logic.upgrades.release_rollout import (
     MEMBERS_PER_S,
     ROLLBACK_OBSERVE_S,
     Overtaking,
-    ReleasePart,
+    ReleaseRollout,
     neighbours,
 )
 from agent.logic.upgrades.settings_state import (
     Baseline,
     Outcome,
+    PendingChange,
     SettingsState,
-    Trial,
     body_of,
     gone_back,
     packed_progress,
@@ -59,7 +59,7 @@ from agent.logic.upgrades.settings_state import (
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Document, FleetSettings, Rollout
 from agent.wire.limits import SETTINGS_PER_SITE_MAX
-from agent.wire.membership_records import Gate, Stage
+from agent.wire.membership_records import FailedCheck, Stage
 from agent.wire.residency_matching import Group
 
 ANNOUNCING_S = 3.0
@@ -134,7 +134,7 @@ class _Change:
 class _Attempt:
     """What is not stored of one attempt."""
 
-    part: ReleasePart
+    part: ReleaseRollout
     known_at: float
     overtaking: Overtaking = field(default_factory=Overtaking)
     unhealthy_s: float = 0.0
@@ -179,7 +179,7 @@ class SettingsRollouts:
             attempt.part.has_turn and attempt.part.state.stage is Stage.WAITING for attempt in self._attempts.values()
         )
 
-    def part(self, id_: bytes) -> ReleasePart | None:
+    def part(self, id_: bytes) -> ReleaseRollout | None:
         """Return this site's part in an attempt, if it has one."""
         attempt = self._attempts.get(id_)
         return None if attempt is None else attempt.part
@@ -295,7 +295,7 @@ class SettingsRollouts:
     def _advance(self, change: _Change, view: SiteView, now: float) -> None:
         name = change.body.name
         if change.id not in self._attempts:
-            part = ReleasePart(self._me, change.id, order_of(change.body), self._stored(change))
+            part = ReleaseRollout(self._me, change.id, order_of(change.body), self._stored(change))
             self._attempts[change.id] = _Attempt(part, now)
         attempt = self._attempts[change.id]
         part = attempt.part
@@ -308,7 +308,7 @@ class SettingsRollouts:
                 self.state = gone_back(self.state, state.reason, state.gate)
                 part.state = state = self._stored(change)
             self.state = replace(self.state, trial=None)
-        is_the_same = state.stage is Stage.UNABLE and state.gate is Gate.NONE
+        is_the_same = state.stage is Stage.UNABLE and state.gate is FailedCheck.NONE
         if state.stage in GONE_ON or is_the_same:
             self._keep(change)
         if change.is_aside and state.stage not in _UNFINISHED:
@@ -337,7 +337,7 @@ class SettingsRollouts:
             return stored
         verdict, is_done = self._verdict(change), self._is_done(change)
         if verdict.refusal:
-            return RolloutState(Stage.UNABLE, Gate.REFUSED, verdict.refusal[:REASON_CHARS_MAX])
+            return RolloutState(Stage.UNABLE, FailedCheck.REFUSED, verdict.refusal[:REASON_CHARS_MAX])
         if self._is_tried(change) or (stored.stage in GONE_ON and is_done):
             return stored
         # What changes nothing beside the kept documents may change something beside the one that is tried.
@@ -376,7 +376,7 @@ class SettingsRollouts:
             counts = health.requests.add_up(failing)
             baseline = Baseline(tuple(health.problems), _ready(health), _met(view), counts, failing)
             is_alone = change.is_aside or has_ended_at_most(peers.values())
-            trial = Trial(change.body.name, change.id, change.target, baseline, is_alone)
+            trial = PendingChange(change.body.name, change.id, change.target, baseline, is_alone)
             self.state, self.why_unhealthy = replace(self.state, trial=trial), _NOT_YET
             part.restore(NO_OBSERVATION)
             attempt.unhealthy_s = 0.0
@@ -416,7 +416,7 @@ class SettingsRollouts:
             return LocalVersion("ready")  # it has passed
         why = self.why_unhealthy = _why_unhealthy(trial.baseline, view)
         if why:
-            attempt.unhealthy_s += min(max(0.0, now - self._looked_at), ReleasePart.LATE_S)
+            attempt.unhealthy_s += min(max(0.0, now - self._looked_at), ReleaseRollout.LATE_S)
         if attempt.unhealthy_s >= change.body.healthy_s:
             return LocalVersion("refused", why)
         state: Literal["loading", "ready"] = "loading" if why else "ready"

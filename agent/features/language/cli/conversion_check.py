@@ -34,7 +34,7 @@ def compare(source: Path, graph: Path, notes: Mapping[str, str], *, mend: str, *
         graph: the converted model, without notes.
         notes: its tokenizer and settings.
         mend: what to do if the conversion is wrong.
-        more: fields of ``agent.features.language.workers.comparison.conversion_findings.Order``.
+        more: fields of ``agent.features.language.workers.comparison.conversion_findings.ComparisonRequest``.
 
     Raises:
         UsageError: the converted model answers differently.

@@ -9,7 +9,7 @@ from agent.gateway.forwarding.text_requests import Text, TextRouting
 from agent.logic.routing.text_length import TOKEN_BYTES, TextLength, outline
 from agent.logic.serving.request import header_length
 from agent.logic.serving.token_cost import ANSWER_TOKENS, CHOICES_MAX
-from agent.wire.gateway_control_messages import KNOWN_MAX, TextAsked
+from agent.wire.gateway_control_messages import KNOWN_MAX, LastTextRequest
 
 SECRET_BYTES = 16
 
@@ -38,7 +38,7 @@ class PrefixAwareRouting(TextRouting):
             {site: size // TOKEN_BYTES for site, size in self._affinity.find(beginnings).items()},
         )
         texts.pop(key, None)
-        texts[key] = TextAsked(key, length.prompt, length.answer, tuple(length.known.items()))
+        texts[key] = LastTextRequest(key, length.prompt, length.answer, tuple(length.known.items()))
         if len(texts) > KNOWN_MAX:
             del texts[next(iter(texts))]
         return Text(length, beginnings)

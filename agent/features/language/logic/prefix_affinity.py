@@ -14,7 +14,7 @@ from hashlib import blake2b
 from typing import Final
 
 from agent.foundation.ids import SiteId
-from agent.logic.routing.text_length import Beginning
+from agent.logic.routing.text_length import PromptPrefix
 
 FIRST_BYTES: Final = 128
 """Shorter beginnings are read faster than a packet reaches another site."""
@@ -45,7 +45,7 @@ class PrefixAffinity:
         self._sites: dict[bytes, tuple[SiteId, ...]] = {}
         """By digest; the one used last is at the end."""
 
-    def beginnings(self, application: str, model: bytes, prompt: bytes) -> list[Beginning]:
+    def beginnings(self, application: str, model: bytes, prompt: bytes) -> list[PromptPrefix]:
         """Return the beginnings of a prompt, the shortest first."""
         found = []
         digest = blake2b(model + application.encode(), digest_size=DIGEST_BYTES, key=self._secret)
@@ -54,11 +54,11 @@ class PrefixAffinity:
             if size > len(prompt):
                 break
             digest.update(prompt[former:size])
-            found.append(Beginning(size, digest.digest()))
+            found.append(PromptPrefix(size, digest.digest()))
             former = size
         return found
 
-    def find(self, beginnings: Sequence[Beginning]) -> dict[SiteId, int]:
+    def find(self, beginnings: Sequence[PromptPrefix]) -> dict[SiteId, int]:
         """Return how many of the first bytes each site has read before."""
         found: dict[SiteId, int] = {}
         for size, digest in beginnings:
@@ -66,7 +66,7 @@ class PrefixAffinity:
                 found[site] = size
         return found
 
-    def add(self, beginnings: Sequence[Beginning], site: SiteId) -> None:
+    def add(self, beginnings: Sequence[PromptPrefix], site: SiteId) -> None:
         """Record that a site has read a prompt."""
         for _, digest in beginnings:
             others = [other for other in self._sites.pop(digest, ()) if other != site]

@@ -19,8 +19,8 @@ from agent.features.launcher.logic.launched_ranks import (
     DONE,
     GO,
     WORK,
-    Order,
     QueueTooLong,
+    RankInstructions,
     RankState,
     host_names,
     unfit_hosts,
@@ -64,7 +64,7 @@ def _start_ranks(attempt: Attempt, launcher: Launcher, settings: SiteSettings) -
     device = settings.hardware.device_settings()
     fork = ForkRequest("trainer", str(attempt.folder.path / WORK), rank=rank, has_code=True, device=device)
     paths = launcher.shared_paths(str(dataset.path) for dataset in settings.datasets.values())
-    attempt.launch(Order(__version__, fork, paths), QUEUE_S_MAX)
+    attempt.launch(RankInstructions(__version__, fork, paths), QUEUE_S_MAX)
     while not attempt.has_started():
         time.sleep(LOOK_S)
     states = attempt.states.values()

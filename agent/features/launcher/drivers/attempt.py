@@ -27,7 +27,7 @@ from agent.features.launcher.logic.launched_ranks import (
     STATE,
     WORK,
     HostsFailed,
-    Order,
+    RankInstructions,
     RankState,
     RankWatch,
 )
@@ -90,7 +90,7 @@ class Attempt:
             self._guard.stdin.close()
             threading.Thread(target=self._guard.wait, daemon=True).start()
 
-    def launch(self, order: Order, wait_s: float) -> None:
+    def launch(self, order: RankInstructions, wait_s: float) -> None:
         """Run the launcher. The ranks that it starts wait for the phase ``GO``."""
         count, path = order.fork.rank.processes, self.folder.path
         (path / WORK).mkdir()

@@ -20,7 +20,7 @@ from agent.drivers.training.code_resource_monitor import FILES_MAX, FIRST_CPU_S,
 from agent.drivers.training.trainer_client import JobTrainer
 from agent.features.launcher.drivers.attempt import LOOK_S, Attempt, Launcher
 from agent.features.launcher.logic import launched_ranks as names
-from agent.features.launcher.logic.launched_ranks import HostsFailed, Order, unfit_hosts
+from agent.features.launcher.logic.launched_ranks import HostsFailed, RankInstructions, unfit_hosts
 from agent.logic.bundles.code_bundle import CHECKPOINT
 from agent.logic.training.code_report_filter import EXCEEDED
 from agent.logic.training.trainer_messages import (
@@ -49,7 +49,7 @@ class LaunchedRound:
         self._attempt, self._trainer, self._code, self._advanced = attempt, trainer, trainer.code, advanced
         self._reported_at = 0.0
 
-    async def queue(self, order: Order, files: dict[str, Path | None], wait_s: float) -> None:
+    async def queue(self, order: RankInstructions, files: dict[str, Path | None], wait_s: float) -> None:
         """Run the launcher, copy ``files`` to their names in the shared folder, and wait until all ranks run."""
         began = monotonic_s()
         await asyncio.to_thread(self._attempt.launch, order, wait_s)
@@ -228,7 +228,9 @@ async def launched_round(
         names.PARAMETERS: parameters[0],
         names.CARRIED: parameters[1],
     }
-    order = Order(__version__, fork, at_hosts, replace(trainer.prepared, data=data), request, trainer.samples)
+    order = RankInstructions(
+        __version__, fork, at_hosts, replace(trainer.prepared, data=data), request, trainer.samples
+    )
     try:
         launched = LaunchedRound(attempt, trainer, advanced)
         await launched.queue(order, files, launcher.wait_s)

@@ -21,7 +21,7 @@ from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.trainer_client import WAITING_LOOKS, check_confined
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.features.launcher.logic import launched_ranks as names
-from agent.features.launcher.logic.launched_ranks import MESSAGE_BYTES_MAX, SILENT_S_MAX, Order, RankState
+from agent.features.launcher.logic.launched_ranks import MESSAGE_BYTES_MAX, SILENT_S_MAX, RankInstructions, RankState
 from agent.foundation.errors import Malformed
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
@@ -64,7 +64,7 @@ class HostRank:
         """Work until the agent says that the attempt is over; return whether the attempt has succeeded."""
         order = None
         with suppress(Malformed):  # of another version
-            order = unpack(Order, (self._folder / names.ORDER).read_bytes(), MESSAGE_BYTES_MAX)
+            order = unpack(RankInstructions, (self._folder / names.ORDER).read_bytes(), MESSAGE_BYTES_MAX)
         if order is None or order.version != __version__:
             return await self._follow_agent()
         self._report(missing=tuple(dataset for dataset in order.datasets if not os.access(dataset, os.R_OK)))
@@ -95,7 +95,7 @@ class HostRank:
         shutil.rmtree(self._folder, ignore_errors=True)  # the agent's machine is down, and cannot do that
         return False
 
-    async def _work(self, order: Order) -> None:
+    async def _work(self, order: RankInstructions) -> None:
         await self._may_go.wait()
         wanted = order.fork
         fork_server = ForkServerClient(
@@ -128,7 +128,7 @@ class HostRank:
         finally:
             await fork_server.close()
 
-    async def _train(self, order: Order, trainer: WorkerProcess) -> None:
+    async def _train(self, order: RankInstructions, trainer: WorkerProcess) -> None:
         if order.prepare is None or order.train is None:
             return
         check_confined(trainer.sandbox)

@@ -47,7 +47,7 @@ HOSTS_FAILED: Final = "training failed on the site's hosts"
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class RankInstructions:
     """What every rank is to do. Without ``train``, the ranks only start and connect."""
 
     version: Text

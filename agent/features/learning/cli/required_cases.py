@@ -6,14 +6,14 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.doctor.findings import Finding, problem
-from agent.config.sections.datasets import NO_PATH, DatasetPart
+from agent.config.sections.datasets import NO_PATH, DatasetSection
 from agent.features.learning.drivers.required_case_file import read_cases
 from agent.features.learning.drivers.sample_store import read_fact
 from agent.features.learning.logic.labels import find_label_rules
 from agent.foundation.errors import AtollError, UsageError
 
 
-def find_unusable_cases(name: str, bound: DatasetPart, samples_dir: Path) -> Finding | None:
+def find_unusable_cases(name: str, bound: DatasetSection, samples_dir: Path) -> Finding | None:
     """Check that the site can read the required cases of a data set, if it has any."""
     cases = bound.required_cases
     if cases == NO_PATH:

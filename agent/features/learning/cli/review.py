@@ -4,7 +4,7 @@ import argparse
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table, utc
-from agent.features.learning.logic.answers import Dispute, Review
+from agent.features.learning.logic.answers import Disagreement, Review
 from agent.wire.answers.learning import ComparedVersions
 
 _NO_DISPUTES = (
@@ -67,7 +67,7 @@ def _decide(args: argparse.Namespace, consequence: str, *, is_accepted: bool) ->
 
 
 def _print_disputes(found: Review, version: str, served: str) -> None:
-    def answer(dispute: Dispute, label: object, alarms: int) -> str:
+    def answer(dispute: Disagreement, label: object, alarms: int) -> str:
         return _label(label) + (f" in {alarms} of {dispute.readings}" if alarms else "")
 
     rows = [

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, format_site_note, print_json, print_table, utc
-from agent.features.learning.logic.answers import LearningRow, OfSite, SiteLearning
+from agent.features.learning.logic.answers import FromSite, LearningRow, SiteLearning
 from agent.features.learning.logic.unreported_sites import list_unreported
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.logic.training.origin_policy import WITHHELD
@@ -16,7 +16,7 @@ from agent.wire.answers.learning import (
     LearningReport,
     LossAccount,
     QualityAlert,
-    QualityFigures,
+    QualityMetrics,
     ShownComparison,
 )
 from agent.wire.answers.members import Members
@@ -37,10 +37,10 @@ def status(args: argparse.Namespace) -> int:
         names = {member.name for member in members}
         expected = sorted(member.name for member in members if member.status != "left")
         found = client.ask_fleet(sorted(names - {sites[0].site}), LEARNING, LEARNING.arguments())
-        sites += [SiteLearning.merge(report, OfSite(site=name)) for name, report in found.answers.items()]
+        sites += [SiteLearning.merge(report, FromSite(site=name)) for name, report in found.answers.items()]
     silent = found.select(expected).describe_failures()
     rows = [
-        LearningRow.merge(OfSite(site=site.site), row)
+        LearningRow.merge(FromSite(site=site.site), row)
         for site in sites
         for row in site.datasets
         if _concerns(row, args.model)
@@ -181,7 +181,7 @@ def _describe_account(account: LossAccount) -> Iterator[str]:
         yield f"{spent}; a new version needs {'proof' if account.is_spent else 'only a lead'}"
 
 
-def _source(figures: QualityFigures | QualityAlert) -> str:
+def _source(figures: QualityMetrics | QualityAlert) -> str:
     return " (model-labelled)" if figures.is_model_labelled else ""
 
 

@@ -9,9 +9,9 @@ from agent.config.data_origins import dataset_origin
 from agent.config.sections.datasets import NO_PATH
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
-from agent.features.learning.logic.learning_messages import Candidate, CaseCounts, LossBudget, Watched
+from agent.features.learning.logic.learning_messages import Candidate, CaseCounts, LossBudget, WatchedVersions
 from agent.logic.catalog.own_versions import DECIDED, OwnVersion
-from agent.logic.site.site_events_and_effects import Compared, LookedBack
+from agent.logic.site.site_events_and_effects import BackComparisonEnded, Compared
 from agent.logic.training.origin_policy import ANYONE
 from agent.wire.catalog_documents import ModelVersion, Rollout
 from agent.wire.gateway_control_messages import model_key
@@ -30,7 +30,7 @@ _REASONS = {
 
 def follow_comparisons(
     core: Core, status: Json, elsewhere: Mapping[str, tuple[CaseCounts, ...]] = MappingProxyType({})
-) -> tuple[Watched, ...]:
+) -> tuple[WatchedVersions, ...]:
     """Pass on the verdicts in the worker's ``status``, and return what it is to watch now.
 
     ``elsewhere`` has the evidence of other sites, by ``Candidate.holder``.
@@ -63,7 +63,7 @@ def follow_comparisons(
             core.driver.feed(Compared(own.candidate.name, own.rollout, comparison, reason))
     switching = {terms.better_on for terms, own in compared_here(core) if _is_switching(own)}
     return tuple(
-        Watched(
+        WatchedVersions(
             name,
             " ".join(versions),
             candidates.get(name),
@@ -135,7 +135,7 @@ def _look_back(core: Core, status: Json, terms: Rollout, own: OwnVersion) -> Can
         verdict = Comparison.BETTER if _has_lost_budget(status, terms.better_on, previous) else Comparison.RUNNING
     stays = verdict is Comparison.NOT_BETTER or _obstacle(core, terms, version)
     if stays or (verdict is Comparison.BETTER and previous.is_ready):
-        core.driver.feed(LookedBack(version.name, rollout, not stays))
+        core.driver.feed(BackComparisonEnded(version.name, rollout, not stays))
         return None
     return previous
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import orjson
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.log_erasure import empty_logs
@@ -19,7 +19,7 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person
 from agent.features.learning.drivers.erasure_record import ErasureRecord
-from agent.features.learning.logic.answers import Forgotten, OwnData, Remains, WorkerForgotten
+from agent.features.learning.logic.answers import Forgotten, OwnData, UnerasedData, WorkerForgotten
 from agent.features.learning.logic.learning_routes import SampleRoute
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.state_entries import StateFolder
@@ -35,7 +35,7 @@ _OF_EVENTS = {"before", "since", "source", "unsearchable", "similar", "all"}
 """The conditions besides a key that an event can meet."""
 
 
-async def search_table(part: DatasetPart, column: str, keys: Sequence[str], similar: str) -> list[Json] | None:
+async def search_table(part: DatasetSection, column: str, keys: Sequence[str], similar: str) -> list[Json] | None:
     """Return what the process ``person_search`` finds in a data set's ``path``; None if it cannot be read."""
     order = {"path": str(part.path), "query": part.query, "column": column, "keys": keys, "similar": similar}
     done = await run_reader("agent.features.learning.workers.person_search", orjson.dumps(order))
@@ -110,13 +110,13 @@ class Erasure:
         order = {"keys": keys, "field": self._field(name), "conditions": conditions, "is_trial": is_trial}
         return await core.forget_events(order)
 
-    async def what_stays(self, name: str, conditions: Mapping[str, Any]) -> Remains:
+    async def what_stays(self, name: str, conditions: Mapping[str, Any]) -> UnerasedData:
         """Return what ``forget`` cannot delete of a person."""
         if "person" not in conditions:
-            return Remains()
+            return UnerasedData()
         settings = self._core.settings
         jobs = self._core.site.catalog.of_kind(Job)
-        stays = Remains(published={job.id: job.publish for job in jobs if job.dataset == name})
+        stays = UnerasedData(published={job.id: job.publish for job in jobs if job.dataset == name})
         part = settings.datasets.get(name)
         if not part or not part.person or part.path.is_relative_to(settings.samples_dir):
             return stays

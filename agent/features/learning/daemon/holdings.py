@@ -4,7 +4,7 @@ from agent.config.holding_kinds import AWAITED_FEEDBACK, LABELS, TEACHERS, Holdi
 from agent.daemon.api.data_provenance import figures_of
 from agent.daemon.core.called_models import affected_model
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.holdings import Change, Finder, Found, Uncertain
+from agent.daemon.core.holdings import Change, Finder, Found, PossibleHolding
 from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.foundation.ids import SiteId
 
@@ -15,7 +15,7 @@ def learning_holdings(core: Core, supervisor: LearningSupervisor) -> dict[Holdin
     def labels(*_: object) -> Found:
         for name in (file.parent.name for file in LABELS.files(core.settings)):
             if (counts := supervisor.status["datasets"].get(name)) is None:
-                yield Uncertain(name, "that dataset does not collect now")
+                yield PossibleHolding(name, "that dataset does not collect now")
             elif counts["labelled"]:
                 yield f"{counts['labelled']} in {name}"
 

@@ -6,7 +6,7 @@ import os
 from dataclasses import replace
 
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.witness_records import NotePart
+from agent.daemon.core.witness_records import RecordContributor
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.state_files import remove_file
 from agent.features.learning.drivers.erasure_journal import Journal, journal_path, read_journal, write_journal
@@ -31,9 +31,9 @@ class JournalKeeper:
         self._is_in_use = stored is not None
         self.journal = stored or Journal(eras=(os.urandom(8).hex(),))
 
-    def note_part(self) -> NotePart:
+    def note_part(self) -> RecordContributor:
         """Return the journal's share of the sealed note."""
-        return NotePart("erasures", read=self._read, merge=self._merge, conclude=self._conclude)
+        return RecordContributor("erasures", read=self._read, merge=self._merge, conclude=self._conclude)
 
     async def begin(self) -> None:
         """Store the era, once the site has samples."""
@@ -55,7 +55,7 @@ class JournalKeeper:
             # The note may be stale, so its eras count only once the witnesses have vouched for it.
             await self.add(replace(heard, eras=(), unconfirmed_eras=heard.eras if self._core.notes.is_waiting else ()))
 
-    async def _conclude(self, is_witnessed: bool) -> None:  # noqa: FBT001 - as ``NotePart`` calls it
+    async def _conclude(self, is_witnessed: bool) -> None:  # noqa: FBT001 - as ``RecordContributor`` calls it
         async with self._writing:
             if heard := self.journal.unconfirmed_eras:
                 confirmed = Journal(eras=heard if is_witnessed else ())

@@ -10,7 +10,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.daemon.api.data_provenance import Derived, derived, itemized
+from agent.daemon.api.data_provenance import DerivedValue, derived, itemized
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import LoginRoute, PageRoute
@@ -22,15 +22,15 @@ from agent.daemon.models.rollout_status import OUTSIDE_WAVES
 from agent.features.learning.daemon.comparisons import compared_here, sample_origins, serving
 from agent.features.learning.daemon.dormant import render_metrics
 from agent.features.learning.daemon.supervisor import LearningSupervisor
-from agent.features.learning.logic.answers import FleetLearning, OfSite, SiteLearning, WorkerQuality
+from agent.features.learning.logic.answers import FleetLearning, FromSite, SiteLearning, WorkerQuality
 from agent.features.learning.logic.learning_messages import QUARTERS
 from agent.features.learning.logic.learning_routes import DRIFT_PATH
 from agent.features.learning.logic.unreported_sites import list_unreported
 from agent.foundation.errors import AtollError
 from agent.wire.answers.learning import (
-    ComparisonFigures,
-    DatasetFigures,
+    ComparisonMetrics,
     DatasetLearning,
+    DatasetMetrics,
     DatasetVersions,
     LearningReport,
     Quality,
@@ -60,7 +60,7 @@ class LearningOverview:
 
         async def own(request: web.Request) -> web.Response:
             report = await self._report(request.query.get("history"), may_ask_all=True)
-            return answer(SiteLearning.merge(OfSite(site=self._core.site.identity.claims.name), report))
+            return answer(SiteLearning.merge(FromSite(site=self._core.site.identity.claims.name), report))
 
         return [
             LoginRoute("viewer", web.get("/1/own-learning", own)),
@@ -75,7 +75,7 @@ class LearningOverview:
     async def verdicts(self, _arguments: Mapping[str, Any], _by: str) -> Json:
         """Tell another site how the comparison of each ``MODEL:VERSION`` stands, if the samples' origins allow it."""
         return {
-            f"{own.candidate.name}:{own.candidate.version}": Derived(
+            f"{own.candidate.name}:{own.candidate.version}": DerivedValue(
                 OUTSIDE_WAVES.get(own.comparison), self._origins_of(terms.better_on), None, "verdict"
             )
             for terms, own in compared_here(self._core)
@@ -160,7 +160,7 @@ class LearningOverview:
         offline = filter(is_meant, self._core.questions.list_offline())
         found = await ask_fleet(names, ask, offline=offline, wait_s=WAIT_S)
         unreported = list_unreported(
-            SiteLearning.merge(report, OfSite(site=name)) for name, report in found.answers.items()
+            SiteLearning.merge(report, FromSite(site=name)) for name, report in found.answers.items()
         )
         return answer(
             FleetLearning(
@@ -172,12 +172,12 @@ class LearningOverview:
         )
 
 
-def shown(status: Json, *, has_figures: bool) -> DatasetFigures:
+def shown(status: Json, *, has_figures: bool) -> DatasetMetrics:
     """Pick what is shown of the worker's status of a data set; figures that are withheld are None."""
     # Scripts and older sites take the first for the latest candidate.
     comparisons = sorted(status.get("comparisons", ()), key=lambda result: bool(result.get("is_previous")))
-    figures = DatasetFigures.read(status if has_figures else {})
-    return DatasetFigures(
+    figures = DatasetMetrics.read(status if has_figures else {})
+    return DatasetMetrics(
         model=status["model"],
         samples=figures.samples,
         labelled=figures.labelled,
@@ -193,8 +193,8 @@ def shown(status: Json, *, has_figures: bool) -> DatasetFigures:
 
 
 def _show_comparison(result: Json, *, has_figures: bool) -> ShownComparison:
-    comparison = ComparisonFigures.read(result)
-    figures = comparison if has_figures else ComparisonFigures.read({})
+    comparison = ComparisonMetrics.read(result)
+    figures = comparison if has_figures else ComparisonMetrics.read({})
     return ShownComparison(
         model=comparison.model,
         version=comparison.version,

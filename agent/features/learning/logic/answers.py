@@ -5,17 +5,17 @@ from typing import Any, Literal
 
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
-from agent.wire.answers.learning import ComparisonFigures, DatasetLearning, LearningReport, Quality, QualityFigures
+from agent.wire.answers.learning import ComparisonMetrics, DatasetLearning, LearningReport, Quality, QualityMetrics
 from agent.wire.answers.privacy import LedgerReport
 
 
-class OfSite(JsonObject):
+class FromSite(JsonObject):
     """The name of the site from which a part comes."""
 
     site: str
 
 
-class SiteLearning(OfSite, LearningReport):
+class SiteLearning(FromSite, LearningReport):
     """One site's report."""
 
 
@@ -28,7 +28,7 @@ class FleetLearning(JsonObject):
     unanswered: list[Unanswered]
 
 
-class LearningRow(OfSite, DatasetLearning):
+class LearningRow(FromSite, DatasetLearning):
     """A row of ``atoll learning status``."""
 
 
@@ -37,7 +37,7 @@ class WorkerQuality(Quality):
 
     public: Sequence[str]
     """The classes that the model names."""
-    all_classes: Sequence[QualityFigures] | None = None
+    all_classes: Sequence[QualityMetrics] | None = None
     """``versions`` with every recall."""
 
 
@@ -128,7 +128,7 @@ class Settled(JsonObject):
     settled: int
 
 
-class Dispute(JsonObject):
+class Disagreement(JsonObject):
     """A labelled case on which two versions differ: a ``sample``, or a period of a ``device``."""
 
     sample: str | None = None
@@ -160,16 +160,16 @@ class CheckDetails(JsonObject):
     is_checking: bool
 
 
-class DisputedCases(JsonObject):
+class Disagreements(JsonObject):
     """The running comparison, and the cases on which its versions differ."""
 
-    comparison: ComparisonFigures | None
-    disputes: list[Dispute]
+    comparison: ComparisonMetrics | None
+    disputes: list[Disagreement]
     """The newest first."""
     disputes_total: int
 
 
-class Review(DisputedCases, CheckDetails):
+class Review(Disagreements, CheckDetails):
     """What a person needs to decide the running comparison."""
 
 
@@ -196,7 +196,7 @@ class OwnData(JsonObject):
     """Rows with another spelling of the key."""
 
 
-class Remains(JsonObject):
+class UnerasedData(JsonObject):
     """What an erasure cannot delete of a person. It is empty if no person is named."""
 
     published: Mapping[str, str] | None = None
@@ -204,7 +204,7 @@ class Remains(JsonObject):
     own_data: OwnData | None = None
 
 
-class Forgotten(Remains):
+class Forgotten(UnerasedData):
     """What ``atoll dataset forget`` has deleted, or would delete, and what stays."""
 
     forgotten: int | None

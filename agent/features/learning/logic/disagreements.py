@@ -1,7 +1,7 @@
 """Finds the inputs on which two versions disagree, and which version a label proves right.
 
 A comparison needs independent cases. A camera shows one person in many frames and one parked car all day, so
-``Repeats`` lets each of them count once.
+``SeenDisagreements`` lets each of them count once.
 """
 
 import math
@@ -63,7 +63,7 @@ def _likeness(one: LabelledBox, other: LabelledBox) -> float:
     return overlap(one["box"], other["box"]) if one["label"] == other["label"] else 0.0
 
 
-class Repeats:
+class SeenDisagreements:
     """Remembers the disputed pictures of one comparison."""
 
     def __init__(self) -> None:
@@ -89,7 +89,7 @@ def _look_alike(one: bytes, other: bytes) -> bool:
     return abs(brighter) <= allowed and all(abs(a - b - brighter) <= allowed for a, b in zip(one, other, strict=True))
 
 
-class Picks:
+class LabelPriorities:
     """Chooses the inputs that a labeller gets first."""
 
     def __init__(self) -> None:

@@ -137,7 +137,7 @@ class LossBudget:
 
 
 @dataclass(frozen=True, slots=True)
-class Watched:
+class WatchedVersions:
     """The versions that matter to one data set."""
 
     dataset: str
@@ -166,7 +166,7 @@ class LearningSettings:
     datasets: tuple[CollectionTerms, ...]
     in_training: tuple[str, ...] = ()
     """The data sets that a trainer has open."""
-    watched: tuple[Watched, ...] = ()
+    watched: tuple[WatchedVersions, ...] = ()
     sources: tuple[Origin, ...] = ()
     groups: tuple[Group, ...] = ()
     outside: tuple[str, ...] = ()

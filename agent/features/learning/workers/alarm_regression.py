@@ -30,7 +30,7 @@ KEPT_SHARE: Final = 0.75
 """Of the probes of a symptom. Two versions do not begin to alarm at the very same value."""
 
 
-class KeptAlarms:
+class AlarmRegressionCheck:
     """The check of one candidate. ``run`` goes on where it was interrupted, because all answers are remembered."""
 
     def __init__(self, candidate: Candidate, collector: Collector, models: LocalModels) -> None:

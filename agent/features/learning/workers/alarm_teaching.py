@@ -109,13 +109,13 @@ async def teach_alarms(collector: Collector, models: LocalModels) -> list[Taught
 
 async def _list_lessons(
     states: Sequence[UsualReading], served: ProbedVersion, readings: Sequence[Sample]
-) -> AsyncIterator["_Lesson"]:
+) -> AsyncIterator["_SyntheticReadings"]:
     for state, usual in enumerate(states):
         async for symptom in served.find_symptoms(usual):
-            yield _Lesson(symptom, state, usual, served, readings)
+            yield _SyntheticReadings(symptom, state, usual, served, readings)
 
 
-class _Lesson:
+class _SyntheticReadings:
     """The made-up readings of one symptom in one state."""
 
     def __init__(

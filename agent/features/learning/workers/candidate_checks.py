@@ -5,7 +5,7 @@ from typing import Final
 from agent.drivers.system.clock import monotonic_s
 from agent.features.learning.logic.answers import CheckDetails, LostAlarm
 from agent.features.learning.logic.learning_messages import Candidate
-from agent.features.learning.workers.alarm_regression import KeptAlarms
+from agent.features.learning.workers.alarm_regression import AlarmRegressionCheck
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.local_models import LocalModels
 from agent.features.learning.workers.required_cases import RequiredCases
@@ -21,7 +21,7 @@ class CandidateChecks:
     def __init__(self, candidate: Candidate, collector: Collector, models: LocalModels) -> None:
         self._collector = collector
         self._required = RequiredCases(collector, models)
-        self._alarms = KeptAlarms(candidate, collector, models)
+        self._alarms = AlarmRegressionCheck(candidate, collector, models)
         self._rests_until = 0.0
 
     def is_due(self, candidate: Candidate) -> bool:

@@ -51,7 +51,7 @@ from agent.features.learning.workers.former_limits import (
     FormerLimits,
     FormerSize,
 )
-from agent.features.learning.workers.images import Picture
+from agent.features.learning.workers.images import RequestImage
 from agent.features.learning.workers.labelled_data import write_labelled
 from agent.features.learning.workers.observations import Input, Observation
 from agent.features.streams.logic.windows import DeviceTable
@@ -343,7 +343,7 @@ class Collector:
         """
         self._follow_model(seen[0], signature)
         request, per_day = seen[0].request, self.terms.samples_per_day * (BOOST if self.is_boosted else 1)
-        moved = request.moved or not isinstance(seen[0].input, Picture)
+        moved = request.moved or not isinstance(seen[0].input, RequestImage)
         answers = [label_of(row.result, self.classes) for row in seen]
         if not request.source:
             self._counts.answered(answers, seen[0].at)
@@ -407,7 +407,7 @@ class Collector:
             rows=seen.rows,
             source=request.source,
             digest=seen.digest,
-            cells=None if isinstance(seen.input, Picture) else seen.input,
+            cells=None if isinstance(seen.input, RequestImage) else seen.input,
             answer=label_of(seen.result, self.classes),
             keys=self._collect_keys(seen),
             derives_from=request.origins,
@@ -431,7 +431,7 @@ class Collector:
         """Return all that is stored for an observation."""
         sample, request = self.make_sample(seen, reason), None if seen.request.source else seen.request
         record_bytes = RECORD_BYTES + sum(map(len, (*sample.keys.persons, *sample.keys.ids, sample.keys.device)))
-        if not isinstance(seen.input, Picture):
+        if not isinstance(seen.input, RequestImage):
             size = 2 * len(orjson.dumps(seen.input)) + record_bytes  # a labelled row is on the disk twice
             return Draft(replace(sample, bytes=size, weight=weight), b"", request)
         file, suffix, (width, height) = await asyncio.to_thread(seen.input.encoded)
@@ -482,7 +482,7 @@ class Collector:
         """Return the picture or the cells of a sample."""
         if sample.cells is not None:
             return sample.cells
-        return Picture((self.store.pictures / sample.file).read_bytes(), is_trusted=True)
+        return RequestImage((self.store.pictures / sample.file).read_bytes(), is_trusted=True)
 
     def forget(self, samples: Iterable[Sample], origins: Iterable[str] = (), *, is_by_cell: bool = False) -> bool:
         """Delete samples with their requests and the jobs' copy, and further requests as ``SampleStore.forget``.
@@ -622,7 +622,7 @@ class Collector:
     def _follow_model(self, seen: Observation, signature: Signature) -> None:
         """Note the kind of the labels, their classes and their column. A version may name fewer than the one before."""
         found = dict(self._model)
-        task, has_pictures = task_of(seen.result), isinstance(seen.input, Picture)
+        task, has_pictures = task_of(seen.result), isinstance(seen.input, RequestImage)
         if not (self.store.count or (self.waiting and self.waiting.count)):
             found |= {"task": task, "has_pictures": has_pictures}
         elif has_pictures != found.get("has_pictures") or (task == "boxes") != (self.task == "boxes"):
@@ -643,7 +643,7 @@ class Collector:
         self._model, self._signature = found, signature
 
 
-def _may_have_tags(picture: Picture, rows: int) -> bool:
+def _may_have_tags(picture: RequestImage, rows: int) -> bool:
     """Whether the request of this picture may say more than its pixels, such as where it was taken."""
     if not isinstance(content := picture.content, bytes | memoryview):
         return False

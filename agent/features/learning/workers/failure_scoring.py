@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from agent.drivers.system.clock import wall_s
 from agent.features.learning.drivers.sample_store import Sample
-from agent.features.learning.logic.answers import Dispute
+from agent.features.learning.logic.answers import Disagreement
 from agent.features.learning.logic.disagreements import OUTCOMES, gain
 from agent.features.learning.logic.evidence import Case
 from agent.features.learning.logic.failure_decision import (
@@ -25,7 +25,7 @@ from agent.features.learning.logic.learning_messages import Candidate, CaseCount
 from agent.features.learning.logic.past_cases import ScoredCase, count_past, renew
 from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
-from agent.wire.answers.learning import FailureFigures
+from agent.wire.answers.learning import FailureMetrics
 
 SCORED_CASES: Final = "scored cases"
 """The name of their fact in the store."""
@@ -101,12 +101,12 @@ class FailureScoring:
             failures.summary.append(_UNSCORED)
         return result, figures | {"failures": failures}
 
-    def list_disputes(self) -> list[Dispute]:
+    def list_disputes(self) -> list[Disagreement]:
         """Return the failures and false alarms on which the versions differ, the newest first."""
         normal = self._collector.normal_class
         names = _name_devices(episode.readings[0].device for episode in self._episodes)
         return [
-            Dispute(
+            Disagreement(
                 device=names[episode.readings[0].device],
                 start_s=episode.readings[0].at,
                 end_s=episode.readings[-1].at,
@@ -202,7 +202,7 @@ def _describe_past(candidate: Candidate, past: Counter[tuple[str, str, str]], no
     )
 
 
-def _summarize(candidate: Candidate, readings: Sequence[Reading], normal: str, counts: CaseCounts) -> FailureFigures:
+def _summarize(candidate: Candidate, readings: Sequence[Reading], normal: str, counts: CaseCounts) -> FailureMetrics:
     """Other sites may get this, so it names neither a device nor a class."""
     served, new = (score(readings, normal, version) for version in (SERVED, CANDIDATE))
     summary = [f"version {candidate.version} {new.describe()}", f"version {candidate.served} {served.describe()}"]
@@ -216,4 +216,4 @@ def _summarize(candidate: Candidate, readings: Sequence[Reading], normal: str, c
             f" {candidate.served} found {total.both_found + total.only_served_found}; false alarms:"
             f" {total.both_false + total.only_candidate_false} against {total.both_false + total.only_served_false}"
         )
-    return FailureFigures(served=served._asdict(), candidate=new._asdict(), counts=asdict(counts), summary=summary)
+    return FailureMetrics(served=served._asdict(), candidate=new._asdict(), counts=asdict(counts), summary=summary)

@@ -25,7 +25,7 @@ _FRAME: Final = re.compile(rb"P6\n([1-9]\d{0,4}) ([1-9]\d{0,4})\n255\n")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Picture:
+class RequestImage:
     """An image file, or pixels with the shape (height, width, 1 or 3). Its methods block."""
 
     content: bytes | memoryview | NDArray[np.uint8]

@@ -13,7 +13,7 @@ import orjson
 
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.features.learning.logic.learning_messages import TappedRequest
-from agent.features.learning.workers.images import Picture
+from agent.features.learning.workers.images import RequestImage
 from agent.features.learning.workers.observations import Input, read_observations
 from agent.features.streams.logic.model_requests import ModelRequest, frame_request
 from agent.features.streams.logic.window_requests import window_request
@@ -117,7 +117,7 @@ class LocalModels:
 
 
 def _request(signature: Signature, given: Input) -> ModelRequest:
-    if isinstance(given, Picture):
+    if isinstance(given, RequestImage):
         return frame_request(signature, given.pixels())
     names, kinds = names_of(signature), kinds_of(signature).inputs
     # Models have their own names for their only text.

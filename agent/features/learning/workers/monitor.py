@@ -9,7 +9,7 @@ from typing import Any, Final
 from agent.features.learning.drivers.sample_store import RESERVE
 from agent.features.learning.logic.answers import Review
 from agent.features.learning.logic.drift import Drift
-from agent.features.learning.logic.learning_messages import Candidate, Watched
+from agent.features.learning.logic.learning_messages import Candidate, WatchedVersions
 from agent.features.learning.logic.rollback_reasons import explain_return, note_cause
 from agent.features.learning.workers.account_keeper import AccountKeeper
 from agent.features.learning.workers.collector import Collector
@@ -17,9 +17,9 @@ from agent.features.learning.workers.failure_scoring import SCORED_CASES
 from agent.features.learning.workers.local_models import LocalModels
 from agent.features.learning.workers.observations import Observation
 from agent.features.learning.workers.quality_watch import QualityWatch
-from agent.features.learning.workers.reserved_labels import Reserve
+from agent.features.learning.workers.reserved_labels import ReservedLabels
 from agent.features.learning.workers.result_origins import ResultOrigins
-from agent.features.learning.workers.shadow import DECLINED_BY_PERSON, WITHHELD_S_MAX, Shadow
+from agent.features.learning.workers.shadow import DECLINED_BY_PERSON, WITHHELD_S_MAX, ShadowEvaluation
 from agent.foundation.errors import UsageError
 from agent.wire.answers.learning import ComparedVersions, DriftState
 from agent.wire.membership_records import Comparison
@@ -41,9 +41,9 @@ class Monitor:
         self._account = AccountKeeper(collector, models, self.quality.is_fair)
         self._results: list[dict[str, Any]] = self._store.fact("comparisons") or []
         self._origins = ResultOrigins(collector)
-        self._shadows: dict[str, Shadow] = {}
-        self._reserve = Reserve(collector)
-        self._watched: Watched | None = None
+        self._shadows: dict[str, ShadowEvaluation] = {}
+        self._reserve = ReservedLabels(collector)
+        self._watched: WatchedVersions | None = None
         self._saved: object = None
         self._switching_since: float | None = None
         collector.on_forget.append(self._drop_requests)
@@ -57,7 +57,7 @@ class Monitor:
         for shadow in self._shadows.values():
             shadow.offer(seen)
 
-    def follow(self, watched: Watched, now_s: float) -> None:
+    def follow(self, watched: WatchedVersions, now_s: float) -> None:
         """Begin or end a comparison, count its labels, and close the hour of the drift test."""
         if watched != self._watched:
             self._change(watched)
@@ -84,7 +84,7 @@ class Monitor:
             self._saved = state
 
     async def compare_next(self) -> bool:
-        """See ``Shadow.compare_next``; the account takes its turn too."""
+        """See ``ShadowEvaluation.compare_next``; the account takes its turn too."""
         if self.collector.awaits_release:
             return False
         has_compared = True in [await shadow.compare_next() for shadow in [*self._shadows.values()]]
@@ -136,14 +136,14 @@ class Monitor:
             self._keep_reports()
         return ComparedVersions(model=candidate.model, version=candidate.version, served=candidate.served)
 
-    def _is_lead_enough(self, candidate: Candidate, watched: Watched) -> bool:
+    def _is_lead_enough(self, candidate: Candidate, watched: WatchedVersions) -> bool:
         is_covered = watched.budget is not None and watched.budget.model == candidate.model
         return is_covered and not candidate.is_previous and self._account.is_lead_enough
 
-    def _of_candidate(self) -> Shadow | None:
+    def _of_candidate(self) -> ShadowEvaluation | None:
         return next((shadow for shadow in self._shadows.values() if not shadow.candidate.is_previous), None)
 
-    def _running(self) -> Shadow | None:
+    def _running(self) -> ShadowEvaluation | None:
         shadow = self._of_candidate()
         return shadow if shadow and shadow.is_running else None
 
@@ -152,7 +152,7 @@ class Monitor:
         self._origins.note(self._shadows.keys(), [result["holder"] for result in others])
         self._keep_results([shadow.report for shadow in self._shadows.values()] + others)
 
-    def _free_scored_labels(self, watched: Watched, now_s: float) -> None:
+    def _free_scored_labels(self, watched: WatchedVersions, now_s: float) -> None:
         """The labels that have proved a candidate wait for its switch, which the next cycle's version would end."""
         shadow = self._of_candidate()
         if watched.is_switching or (shadow and shadow.report["verdict"] == Comparison.BETTER):
@@ -188,7 +188,7 @@ class Monitor:
         for shadow in self._shadows.values():
             shadow.drop_requests()
 
-    def _change(self, watched: Watched) -> None:
+    def _change(self, watched: WatchedVersions) -> None:
         if watched.serving:
             self.drift.serves(watched.serving)
         wanted = {version.holder: version for version in (watched.candidate, watched.previous) if version}
@@ -203,7 +203,8 @@ class Monitor:
             if self._watched and self._watched.is_switching:
                 self._note_missed_switch(watched.candidate)
         self._shadows = {
-            holder: self._shadows.get(holder) or Shadow(version, self.collector, self._models, earlier.get(holder, {}))
+            holder: self._shadows.get(holder)
+            or ShadowEvaluation(version, self.collector, self._models, earlier.get(holder, {}))
             for holder, version in wanted.items()
         }
         for holder, version in wanted.items():

@@ -13,14 +13,14 @@ import numpy as np
 
 from agent.features.learning.logic.learning_messages import PERSONS_MAX, TappedRequest
 from agent.features.learning.logic.request_keys import keys_in
-from agent.features.learning.workers.images import Picture
+from agent.features.learning.workers.images import RequestImage
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.bundles.persons import written_key
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_answers import READABLE, Form, Result, answer_in, class_names, read_outputs
 from agent.logic.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature
-from agent.logic.serving.named.input_conversion import Question, read_question
+from agent.logic.serving.named.input_conversion import NamedInput, read_question
 from agent.logic.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, Column, names_of
 from agent.logic.serving.named.rows import EPOCH, Row
 from agent.logic.serving.onnx.ultralytics_signature import picture_signature, signature_for_body
@@ -31,7 +31,7 @@ from agent.logic.serving.request import InferRequest, InputTensor, parse_request
 from agent.workers.runtime.code_values import read_base64, read_value
 from agent.workers.runtime.tensors import all_elements, array_of
 
-Input: TypeAlias = Picture | dict[str, Any]
+Input: TypeAlias = RequestImage | dict[str, Any]
 """A picture, or the cells of a row by their columns. A text is a row with one cell."""
 
 COLUMNS_MAX: Final = 1024
@@ -91,9 +91,9 @@ def read_observations(
     body_id, persons = body_id or next(iter(request.ids), ""), _persons(request, rows)
     for given, answer, form in rows:
         result = read_prediction(
-            answer, labels, may_have_boxes=isinstance(given, Picture), field=field, classes=classes
+            answer, labels, may_have_boxes=isinstance(given, RequestImage), field=field, classes=classes
         )
-        cells = "" if isinstance(given, Picture) else str([*given.values()]).casefold()
+        cells = "" if isinstance(given, RequestImage) else str([*given.values()]).casefold()
         scored = order[: len(result.value)] if isinstance(result.value, list) else order
         numbered = form.classes or (() if result.number is None else scored)
         result = replace(result, form=replace(form, cells=cells, classes=numbered))
@@ -154,7 +154,7 @@ def _check_kind(request: TappedRequest, signature: Signature) -> None:
         )
 
 
-def _of_question(request: TappedRequest, question: Question) -> _Rows:
+def _of_question(request: TappedRequest, question: NamedInput) -> _Rows:
     answers = _by_row(read_json(request.answer), len(question.rows))
     inputs = [_named_row(row, question.names.columns) for row in question.rows]
     for given, unread in zip(inputs, question.unread, strict=False):
@@ -171,7 +171,7 @@ def _named_row(row: Row, columns: tuple[Column, ...]) -> Input:
         cell: Any = row[column.name]
         if column.type == IMAGE:
             (_,) = columns
-            return Picture(cell)
+            return RequestImage(cell)
         if isinstance(cell, float) and math.isnan(cell):
             cell = None
         elif column.type == CLASS:
@@ -197,7 +197,7 @@ def _of_tensors(request: TappedRequest, signature: Signature) -> tuple[_Rows, st
         outputs = raw if len(kinds.outputs) > 1 else dict.fromkeys(kinds.outputs, raw)
         outputs = {name: value for name, value in outputs.items() if kinds.outputs[name] in READABLE}
         datatypes = {"body": "plain text" if [*kinds.outputs.values()] == ["text"] else "JSON"}
-    is_picture, are_tensors = isinstance(inputs[0], Picture), {*kinds.inputs.values()} == {"tensor"}
+    is_picture, are_tensors = isinstance(inputs[0], RequestImage), {*kinds.inputs.values()} == {"tensor"}
     columns = tuple(inputs[0]) if isinstance(inputs[0], dict) and are_tensors else ()
     form, rows = Form(None, datatypes, columns, *_meaning(signature)), []
     for given, part, got in zip(inputs, _by_row(outputs, len(inputs)), _by_row(raw, len(inputs)), strict=True):
@@ -247,7 +247,7 @@ def _inputs(parsed: InferRequest, body: bytes, signature: Signature) -> list[Inp
         tensor.spec.name: _rows(tensor, kinds.inputs.get(tensor.spec.name, "tensor"), body, signature)
         for tensor in (given if kinds.lists else parsed.inputs)
     }
-    pictures = [name for name, rows in parts.items() if isinstance(rows[0], Picture)]
+    pictures = [name for name, rows in parts.items() if isinstance(rows[0], RequestImage)]
     needed = [tensor.spec.name for tensor in given] or pictures
     if len(needed) == 1 and needed[0] in pictures:
         return parts[needed[0]]
@@ -265,7 +265,8 @@ def _of_lists(given: Sequence[InputTensor], body: bytes, signature: Signature) -
         name, elements = tensor.spec.name, all_elements(tensor, memoryview(body))
         if kinds[name] in ("image", "file"):
             return [
-                Picture(read_base64(element, name) if isinstance(element, str) else element) for element in elements
+                RequestImage(read_base64(element, name) if isinstance(element, str) else element)
+                for element in elements
             ]
         for row, value in zip(rows, cycle(read_value(kinds[name], element, name) for element in elements)):
             row[name] = value
@@ -301,7 +302,9 @@ def _rows(tensor: InputTensor, kind: str, body: bytes, signature: Signature) -> 
     name, content = tensor.spec.name, memoryview(body)[tensor.start : tensor.start + tensor.size]
     if kind in ("image", "file"):
         return [
-            Picture(content[0 if tensor.is_text else 4 :] if tensor.data is None else read_base64(tensor.data[0], name))
+            RequestImage(
+                content[0 if tensor.is_text else 4 :] if tensor.data is None else read_base64(tensor.data[0], name)
+            )
         ]
     values = array_of(tensor, memoryview(body))
     if kind == "json":
@@ -312,7 +315,7 @@ def _rows(tensor: InputTensor, kind: str, body: bytes, signature: Signature) -> 
     if values.dtype == np.uint8 and values.ndim in (3, 4):
         batch = values.reshape(-1, *values.shape[-3:])
         if batch.shape[3] in (1, 3) or (batch := batch.transpose(0, 2, 3, 1)).shape[3] in (1, 3):
-            return [Picture(image) for image in batch]
+            return [RequestImage(image) for image in batch]
     table = values.reshape(len(values) if signature.takes_batches else 1, -1)
     if table.shape[1] > COLUMNS_MAX or len(table) > ROWS_MAX:
         raise UsageError(f"input {name!r} has more than {COLUMNS_MAX} columns or {ROWS_MAX} rows", mend=_SEND)

@@ -16,7 +16,7 @@ from agent.features.learning.logic.answers import WorkerQuality
 from agent.features.learning.logic.change_detection import pooled
 from agent.features.learning.logic.label_outliers import find_mistyped
 from agent.features.learning.logic.labels import label_of
-from agent.features.learning.logic.learning_messages import Watched
+from agent.features.learning.logic.learning_messages import WatchedVersions
 from agent.features.learning.logic.metrics import Totals, metric_for, recalls
 from agent.features.learning.logic.quality_alerts import (
     WEEK,
@@ -33,7 +33,7 @@ from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.observations import Observation
 from agent.logic.catalog.rollout_metrics import METRICS
-from agent.wire.answers.learning import QualityAlert, QualityFigures, QualitySubject
+from agent.wire.answers.learning import QualityAlert, QualityMetrics, QualitySubject
 
 DAYS_MAX = 365
 SHARE_DAYS = 42
@@ -80,8 +80,8 @@ class QualityWatch:
         self._falls: dict[bool, list[Alert]] = {False: [], True: []}
         self._moves: list[Alert] = []
         self._mistyped: set[str] = set()
-        self._versions: list[QualityFigures] = []
-        self._history: list[QualityFigures] = []
+        self._versions: list[QualityMetrics] = []
+        self._history: list[QualityMetrics] = []
         self._classes: list[str] = []
         """Those that have fallen come first, and then the weakest."""
         self._counted: object = None
@@ -107,7 +107,7 @@ class QualityWatch:
                 keys = (key[:KEY_CHARS_MAX] for key in share_keys(answer))
                 _add(counts, {key: 1 for key in keys if key in counts or len(counts) < CLASSES_MAX})
 
-    def follow(self, watched: Watched, now_s: float) -> None:
+    def follow(self, watched: WatchedVersions, now_s: float) -> None:
         """Bring the figures and the alerts up to date, if that is due."""
         collector = self._collector
         today = _start(now_s, DAY_S)
@@ -223,7 +223,7 @@ class QualityWatch:
 
     def _summarize_versions(
         self, metric: str, cells: dict[_Cell, Totals], samples: list[Sample]
-    ) -> list[QualityFigures]:
+    ) -> list[QualityMetrics]:
         """Return the figures of the versions that have answered last, the newest first."""
         last_at = {(cell.version, cell.is_model_labelled): float(cell.at) for cell in sorted(self._evicted)}
         for sample in samples:
@@ -235,7 +235,7 @@ class QualityWatch:
         for version, by_model in newest_first[:VERSIONS_SHOWN]:
             figures = self._figures(metric, totals[version, by_model], is_model_labelled=by_model)
             rows.append(
-                QualityFigures.merge(QualitySubject(version=version, until_s=int(last_at[version, by_model])), figures)
+                QualityMetrics.merge(QualitySubject(version=version, until_s=int(last_at[version, by_model])), figures)
             )
         return rows
 
@@ -248,16 +248,16 @@ class QualityWatch:
             newest_recalls |= version.recalls
         return sorted(newest_recalls, key=lambda name: (name not in fallen, newest_recalls[name], name))
 
-    def _build_history(self, metric: str, cells: dict[_Cell, Totals], step_s: int) -> list[QualityFigures]:
+    def _build_history(self, metric: str, cells: dict[_Cell, Totals], step_s: int) -> list[QualityMetrics]:
         points = _grouped(((_start(cell.at, step_s), cell.is_model_labelled), part) for cell, part in cells.items())
         history = []
         for at, by_model in sorted(points):
             figures = self._figures(metric, points[at, by_model], is_model_labelled=by_model)
-            history.append(QualityFigures.merge(QualitySubject(at=at), figures))
+            history.append(QualityMetrics.merge(QualitySubject(at=at), figures))
         return _with_classes(history[-2 * POINTS_SHOWN :], self._classes[:CLASSES_SHOWN])
 
-    def _figures(self, metric: str, totals: Totals, *, is_model_labelled: bool) -> QualityFigures:
-        return QualityFigures(
+    def _figures(self, metric: str, totals: Totals, *, is_model_labelled: bool) -> QualityMetrics:
+        return QualityMetrics(
             labels=int(totals["samples"]),
             value=shown_value(metric, totals, self._collector.terms.silence),
             recalls=recalls(totals),
@@ -356,8 +356,8 @@ def _grouped(parts: Iterable[tuple[Any, Totals]]) -> dict[Any, Totals]:
     return groups
 
 
-def _with_classes(rows: list[QualityFigures], names: list[str]) -> list[QualityFigures]:
-    copies = [QualityFigures.merge(row) for row in rows]
+def _with_classes(rows: list[QualityMetrics], names: list[str]) -> list[QualityMetrics]:
+    copies = [QualityMetrics.merge(row) for row in rows]
     for row in copies:
         row.recalls = {name: row.recalls[name] for name in names if name in row.recalls}
     return copies

@@ -18,7 +18,7 @@ IDLE_S_MAX: Final = DAY_S
 """A site is briefly without a candidate when it starts, or between two of them."""
 
 
-class Reserve:
+class ReservedLabels:
     """The reserve of one data set."""
 
     def __init__(self, collector: Collector) -> None:

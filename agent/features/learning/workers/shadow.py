@@ -18,10 +18,16 @@ import orjson
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.learning.drivers.sample_store import RESERVE, Sample
-from agent.features.learning.logic.answers import Dispute, DisputedCases, Review
+from agent.features.learning.logic.answers import Disagreement, Disagreements, Review
 from agent.features.learning.logic.class_veto import ROWS_ENOUGH
 from agent.features.learning.logic.decision import FEEDBACK_MIN, ROWS_MIN, Decision, decide
-from agent.features.learning.logic.disagreements import OUTCOMES, THUMBNAIL_SIDE, Picks, Repeats, gain
+from agent.features.learning.logic.disagreements import (
+    OUTCOMES,
+    THUMBNAIL_SIDE,
+    LabelPriorities,
+    SeenDisagreements,
+    gain,
+)
 from agent.features.learning.logic.evidence import Case, Evidence, case_of
 from agent.features.learning.logic.label_outliers import find_mistyped
 from agent.features.learning.logic.labels import Label
@@ -32,14 +38,14 @@ from agent.features.learning.logic.sampling import DAY_S, Pause
 from agent.features.learning.workers.candidate_checks import CandidateChecks
 from agent.features.learning.workers.collector import BOOST, Collector
 from agent.features.learning.workers.failure_scoring import FailureScoring
-from agent.features.learning.workers.images import Picture
+from agent.features.learning.workers.images import RequestImage
 from agent.features.learning.workers.local_models import LocalModels
 from agent.features.learning.workers.observations import Input, Observation
 from agent.features.learning.workers.replay import NOT_NOW, Answers, BrokenContract, replay
 from agent.features.learning.workers.uptime import Uptime
 from agent.foundation.errors import AtollError, NotFound
 from agent.logic.catalog.rollout_metrics import METRICS
-from agent.wire.answers.learning import ComparisonFigures
+from agent.wire.answers.learning import ComparisonMetrics
 from agent.wire.membership_records import Comparison
 
 UNLABELLED_MAX: Final = 50
@@ -81,7 +87,7 @@ class _Scored(NamedTuple):
     case: Case
 
 
-class Shadow:
+class ShadowEvaluation:
     """``earlier`` is its last report, if it began before a restart."""
 
     def __init__(
@@ -117,7 +123,7 @@ class Shadow:
         """Without labels; None if the served version has no answer."""
         self._backlog: deque[list[Sample]] = deque()
         self._waiting: deque[Sequence[Observation]] = deque()
-        self._picks, self._repeats = Picks(), Repeats()
+        self._picks, self._repeats = LabelPriorities(), SeenDisagreements()
         self._is_new: dict[_Row, bool] = {}
         self._pauses: defaultdict[str, Pause] = defaultdict(Pause)
         self._revision: object = None
@@ -257,8 +263,8 @@ class Shadow:
     def review(self) -> Review:
         """Return the report, the labelled cases on which the versions differ, and the results of the checks."""
         disputes = self._failures.list_disputes() if self._collector.normal_class else self._list_disputes()
-        cases = DisputedCases(
-            comparison=ComparisonFigures.read(self.report),  # the report is stored as JSON
+        cases = Disagreements(
+            comparison=ComparisonMetrics.read(self.report),  # the report is stored as JSON
             disputes=disputes[:DISPUTES_SHOWN],
             disputes_total=len(disputes),
         )
@@ -288,10 +294,10 @@ class Shadow:
             return "it leads, and is checked on the required cases and the served version's alarms"
         return ""
 
-    def _list_disputes(self) -> list[Dispute]:
+    def _list_disputes(self) -> list[Disagreement]:
         kept = set(self._store.ids())  # some may have been forgotten since the labels were read
         return [
-            Dispute(
+            Disagreement(
                 sample=sample.id,
                 start_s=sample.at,
                 end_s=sample.at,
@@ -509,7 +515,7 @@ class Shadow:
 
     async def _admit(self, given: Input | None, source: str, case: Case) -> bool:
         """Whether an input counts: a disputed picture does not if it repeats an earlier one."""
-        if not (isinstance(given, Picture) and case.is_disputed):
+        if not (isinstance(given, RequestImage) and case.is_disputed):
             return True
         return self._repeats.admit(await asyncio.to_thread(_thumbnail, given), source, case.served, case.candidate)
 
@@ -533,7 +539,7 @@ def _identity(given: Input | None, row: _Row) -> int:
     return hash(orjson.dumps(given, option=orjson.OPT_SORT_KEYS) if isinstance(given, dict) else row[1:])
 
 
-def _thumbnail(picture: Picture) -> bytes:
+def _thumbnail(picture: RequestImage) -> bytes:
     pixels = picture.pixels()
     from PIL import Image  # noqa: PLC0415 - a site with only tables may lack it
 

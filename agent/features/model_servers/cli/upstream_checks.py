@@ -8,7 +8,7 @@ from functools import partial
 from agent.cli.doctor.findings import Finding, fine, guarded, not_measured, problem
 from agent.cli.doctor.upstream_check import UpstreamCheck
 from agent.cli.shared.output import abridged
-from agent.config.sections.serving import UpstreamPart
+from agent.config.sections.serving import UpstreamSection
 from agent.features.model_servers.drivers.model_server_client import ModelServer
 from agent.foundation.errors import Unreachable
 
@@ -20,12 +20,12 @@ ASKED_AT_ONCE = 32
 class ModelListCheck(UpstreamCheck):
     """Asks the servers for their models."""
 
-    def check(self, name: str, part: UpstreamPart) -> Finding:
+    def check(self, name: str, part: UpstreamSection) -> Finding:
         """See ``UpstreamCheck``."""
         return upstream_finding(name, part)
 
 
-def upstream_finding(name: str, part: UpstreamPart) -> Finding:
+def upstream_finding(name: str, part: UpstreamSection) -> Finding:
     """Ask each server for its models. While one of them answers, the others are only advice."""
     if part.key_variable and part.key_variable not in os.environ:
         evidence = (

@@ -12,7 +12,7 @@ from agent.features.language.logic.token_estimates import estimate_prompt
 from agent.features.model_servers.drivers.model_server_client import OK, ModelServer, ServerConnection, Software
 from agent.features.model_servers.logic.server_liveness import ServerLiveness
 from agent.features.model_servers.workers.answer_assembly import AnswerAssembly
-from agent.features.model_servers.workers.probe_requests import Copy, ServerRequest
+from agent.features.model_servers.workers.probe_requests import ProbeRequest, ServerRequest
 from agent.features.model_servers.workers.server_pool import Turn
 from agent.foundation.errors import AtollError, Unreachable
 from agent.logic.serving.error_responses import status_of
@@ -133,7 +133,7 @@ class Exchange:
     _estimated_prompt: int | None = None
     hedge_at: float = 0.0
     """No copy goes to another server before this time."""
-    hedge: Copy | None = None
+    hedge: ProbeRequest | None = None
     timeout_at: float = 0.0
     """It does not time out before this time."""
     silent_s: float = 0.0

@@ -33,7 +33,7 @@ _BESIDE_BIN: Final = ("lib", "lib64", "share/vulkan")
 
 
 @dataclass(frozen=True, slots=True)
-class Rehearsal:
+class DryRunResult:
     """What the trial runs have shown."""
 
     files: str
@@ -44,7 +44,7 @@ class Rehearsal:
     """Why a GPU is missing inside the sandbox; empty if none is."""
 
 
-def rehearse(program: str, settings: DeviceSettings) -> Rehearsal:
+def rehearse(program: str, settings: DeviceSettings) -> DryRunResult:
     """Run the program without a model.
 
     Raises:
@@ -66,7 +66,7 @@ def rehearse(program: str, settings: DeviceSettings) -> Rehearsal:
     if gpus:  # any device makes the sandbox allow the calls of drivers
         devices += [*gpu_files.render_devices(), Path(os.devnull)]
     files = json.dumps([read, devices], default=str)
-    return Rehearsal(files, bool(gpus), _fault(program, files, gpus) if gpus else "")
+    return DryRunResult(files, bool(gpus), _fault(program, files, gpus) if gpus else "")
 
 
 def _fault(program: str, files: str, gpus: list[str]) -> str:

@@ -23,7 +23,7 @@ from typing import Final
 
 from agent.drivers.system.python_command import module_command
 from agent.features.model_servers.drivers.model_server_client import ModelServer, ServerConnection
-from agent.features.model_servers.workers.llama_server_dry_run import SANDBOX, Rehearsal, rehearse
+from agent.features.model_servers.workers.llama_server_dry_run import SANDBOX, DryRunResult, rehearse
 from agent.features.model_servers.workers.llama_server_model import CONTEXT, LlamaServerModel
 from agent.features.model_servers.workers.llama_server_placement import VERBOSITY, Placement
 from agent.foundation.errors import AtollError, Unreachable
@@ -174,7 +174,7 @@ class LlamaServerProcess:
         return tokens
 
     @cached_property
-    def rehearsal(self) -> Rehearsal:
+    def rehearsal(self) -> DryRunResult:
         """What the program has shown in runs without a model; raises as ``rehearse``."""
         return rehearse(self._settings.program, self._settings.device)
 

@@ -42,7 +42,7 @@ class ServerRequest:
     body: bytes
 
 
-class Copy:
+class ProbeRequest:
     """A copy under way, which another thread may stop."""
 
     def __init__(self) -> None:
@@ -65,12 +65,12 @@ class Copy:
 def start_trials(pool: ServerPool, answered: Turn, request: ServerRequest) -> None:
     """Send a request that a server has answered to those servers whose trial is due."""
     for turn, allowed_s in pool.take_trials(answered):
-        start_thread("trial", _send, pool, turn, request, allowed_s, lambda: True, Copy())
+        start_thread("trial", _send, pool, turn, request, allowed_s, lambda: True, ProbeRequest())
 
 
 def hedge_if_late(
     pool: ServerPool, late: Turn, request: ServerRequest, deadline: float, on_hang: Callable[[], None]
-) -> Copy | None:
+) -> ProbeRequest | None:
     """Return the copy, if a second server has got one. ``on_hang`` is called if that one answers much sooner."""
 
     def on_piece() -> bool:
@@ -81,14 +81,19 @@ def hedge_if_late(
     turn = pool.take_hedge(late, deadline)
     if turn is None:
         return None
-    copy = Copy()
+    copy = ProbeRequest()
     allowed_s = turn.begun_at - late.begun_at  # a slower answer would prove nothing
     start_thread("hedge", _send, pool, turn, request, allowed_s, on_piece, copy)
     return copy
 
 
 def _send(
-    pool: ServerPool, turn: Turn, request: ServerRequest, allowed_s: float, on_piece: Callable[[], bool], copy: Copy
+    pool: ServerPool,
+    turn: Turn,
+    request: ServerRequest,
+    allowed_s: float,
+    on_piece: Callable[[], bool],
+    copy: ProbeRequest,
 ) -> None:
     """``on_piece`` is called when the answer has begun, and returns whether to read on."""
     ending = Ending.FAILED

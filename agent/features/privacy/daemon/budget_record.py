@@ -11,7 +11,7 @@ from typing import Annotated, Final
 
 from agent.config.sections.datasets import DATASETS_MAX
 from agent.daemon.core.store_queries import read_meta, read_rows
-from agent.daemon.core.witness_records import NotePart, SealedNotes
+from agent.daemon.core.witness_records import RecordContributor, WitnessRecords
 from agent.drivers.database.store import Store
 from agent.features.privacy.daemon.budget_witnesses import BudgetWitnesses
 from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
@@ -38,7 +38,7 @@ class _Budgets(Struct):
     """Also those of data sets that have left the settings."""
 
 
-class BudgetNote:
+class BudgetRecord:
     """The part of the note with the ledgers."""
 
     def __init__(
@@ -47,7 +47,7 @@ class BudgetNote:
         store: Store,
         ledgers: PrivacyLedgers,
         witnesses: BudgetWitnesses,
-        notes: SealedNotes,
+        notes: WitnessRecords,
         wants_binding: Callable[[], bool],
     ) -> None:
         """Call ``attach`` next."""
@@ -62,7 +62,9 @@ class BudgetNote:
     async def attach(self) -> None:
         """Add the part to the note, and have the ledgers report to it."""
         self._is_bound = bool(await read_meta(self._store, BOUND_KEY))
-        self._notes.add(NotePart(NOTE_PART, self._read, self._merge, on_latest=self._resume, on_findable=self._unbind))
+        self._notes.add(
+            RecordContributor(NOTE_PART, self._read, self._merge, on_latest=self._resume, on_findable=self._unbind)
+        )
         self._ledgers.on_change = self._notes.changed
         self._ledgers.before_charge = self._require_witness
         self._ledgers.after_charge = self._await_witness

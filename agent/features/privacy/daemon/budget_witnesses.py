@@ -18,7 +18,7 @@ import orjson
 from agent.config.sections.datasets import DATASETS_MAX
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import answer_within, ask_fleet
-from agent.daemon.core.findings import Finding, Reader, for_each
+from agent.daemon.core.findings import Audience, Finding, for_each
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.store_queries import read_rows
@@ -34,7 +34,7 @@ from agent.logic.identity.claims import is_name
 from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import EPSILON_MAX
-from agent.wire.question_types import SettledSpending, SpendingNote
+from agent.wire.question_types import SettledSpending, SpendingRecord
 from agent.wire.questions import PRIVACY_SPENDING
 
 NOTE_KEY = "privacy_spending "
@@ -122,7 +122,7 @@ class BudgetWitnesses:
         state = spent, settled, site.identity.claims.name, site.trust.revoked(), starts
         latest = dict([*settled.items()][-SETTLED_TOLD_MAX:])
         times = self._own_times(spent)
-        message: SpendingNote = {
+        message: SpendingRecord = {
             "site": site.me.hex(),
             "spent": spent,
             "settled": latest,
@@ -252,7 +252,7 @@ class BudgetWitnesses:
         }
         texts = [f"{name} has spent epsilon, and nobody has said who has its data now" for name in sorted(names)]
         mend = "run atoll site retire NAME with --successor SITE or --no-successor"
-        return [*for_each("privacy-successors", "advice", texts, mend, readers=~Reader.STATUS)]
+        return [*for_each("privacy-successors", "advice", texts, mend, readers=~Audience.STATUS)]
 
     def _witnesses(self) -> list[SiteId]:
         """All sites choose alike, because each must find the notes of the others."""

@@ -5,11 +5,11 @@ from agent.daemon.api.roles import View
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.jobs.feature import JobsFeature
-from agent.features.privacy.daemon.budget_record import BudgetNote
+from agent.features.privacy.daemon.budget_record import BudgetRecord
 from agent.features.privacy.daemon.budget_witnesses import BudgetWitnesses
 from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.features.privacy.daemon.privacy_report import AdminPrivacy
-from agent.features.privacy.daemon.row_dry_runs import RowTrials
+from agent.features.privacy.daemon.row_dry_runs import RowDryRuns
 from agent.features.privacy.daemon.statistics_on_demand import StatisticsOnDemand
 from agent.wire.questions import PRIVACY_ACCOUNT, PRIVACY_SPENDING, PRIVACY_SUCCESSION
 
@@ -18,11 +18,11 @@ async def wire_privacy(core: Core) -> Feature:
     """The ledgers are loaded already, because no work may begin without them."""
     site, ledgers, jobs = core.site, core.effect_runner.ledgers, core.get_feature(JobsFeature)
     assert isinstance(ledgers, PrivacyLedgers), "a part of this feature"
-    row_trials = RowTrials(core, jobs.code, ledgers)
+    row_trials = RowDryRuns(core, jobs.code, ledgers)
     site.job_context.notice_refusal = row_trials.notice_refusal
     witnesses = BudgetWitnesses(site, core.store, ledgers, core.questions)
     await witnesses.load()
-    await BudgetNote(site, core.store, ledgers, witnesses, core.notes, lambda: site.settings.makes_backups).attach()
+    await BudgetRecord(site, core.store, ledgers, witnesses, core.notes, lambda: site.settings.makes_backups).attach()
     privacy = AdminPrivacy(site, ledgers, core.questions, witnesses)
     jobs.jobs.privacy = privacy
     jobs.jobs.describe_rows = row_trials.describe

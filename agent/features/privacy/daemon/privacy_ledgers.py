@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import orjson
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.daemon.core.ledger_interface import Ledgers, Pay
 from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.drivers.database.store import Store
@@ -33,7 +33,7 @@ from agent.foundation.ids import JobId, SiteId
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.restored_state import VOTING_BARRED_KEY
 from agent.logic.training.ledger_rows import ACCOUNT_KEY, FORMER_KEY, LOSS_KEY
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted, Plan
 from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import pack, unpack
@@ -98,7 +98,7 @@ class PrivacyLedgers(Ledgers):
         self,
         store: Store,
         jobs: SiteJobs,
-        datasets: Mapping[str, DatasetPart],
+        datasets: Mapping[str, DatasetSection],
         rng: Random,
         submitted_s: Callable[[JobId], float],
         *,
@@ -271,7 +271,7 @@ class PrivacyLedgers(Ledgers):
     def ledger(self, dataset: str) -> Ledger:
         """The ledger as it is now."""
         bound = self._datasets.get(dataset)
-        floor = PrivacyFloor() if bound is None else bound.privacy
+        floor = MinimumPrivacy() if bound is None else bound.privacy
         # Only with a budget, so that a reinstalled site without an operator still takes part in other jobs.
         is_renewed = floor.epsilon_total and (
             (self.has_joined_again and dataset not in self._confirmed)
@@ -363,7 +363,7 @@ class PrivacyLedgers(Ledgers):
             self._datasets.get(dataset),
             (account.spent for account in self._accounts.get(dataset, {}).values()),
         )
-        return epsilon_of(add(*costs), (PrivacyFloor() if bound is None else bound.privacy).delta)
+        return epsilon_of(add(*costs), (MinimumPrivacy() if bound is None else bound.privacy).delta)
 
     async def _look_for_predecessor(self, dataset: str) -> None:
         if self.before_first_use and self.ledger(dataset).floor.epsilon_total and not self._is_charged(dataset):

@@ -19,7 +19,7 @@ from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.store_queries import read_rows
@@ -113,13 +113,13 @@ class AdminPrivacy(JobPrivacy):
                 mend = (
                     f"correct the settings and run atoll reload; then run atoll dataset confirm {name} --spent EPSILON"
                 )
-                return Finding("privacy-ledgers", "problem", evidence, mend, readers=~Reader.STATUS)
+                return Finding("privacy-ledgers", "problem", evidence, mend, readers=~Audience.STATUS)
         if names := self._ledgers.unconfirmed():
             evidence = (
                 f"releases of {', '.join(names)} may be missing, so nothing leaves until you confirm what was spent"
             )
             mend = "read atoll audit report, then run atoll dataset confirm NAME --spent EPSILON"
-            return Finding("privacy-ledgers", "problem", evidence, mend, readers=~Reader.STATUS)
+            return Finding("privacy-ledgers", "problem", evidence, mend, readers=~Audience.STATUS)
         return Finding("privacy-ledgers", "ok", "no budget waits for a confirmation")
 
     async def answer(self, arguments: Mapping[str, Any], _: str) -> JobAccount:

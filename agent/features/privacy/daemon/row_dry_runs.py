@@ -13,7 +13,7 @@ from aiohttp import web
 from agent.daemon.api.data_provenance import RECIPIENT
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.findings import Finding, Reader, for_each
+from agent.daemon.core.findings import Audience, Finding, for_each
 from agent.daemon.jobs.code_approval import AdminCode, checked_digest
 from agent.drivers.system.clock import monotonic_s
 from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
@@ -27,8 +27,8 @@ from agent.logic.site.code_permission import SHOWN_CHARS
 from agent.logic.site.site_events_and_effects import JobEventReceived
 from agent.logic.training.egress_policy import full_text
 from agent.logic.training.origin_policy import OPERATOR
-from agent.logic.training.trainer_messages import RowTrialReply
-from agent.wire.answers.code import CodeTrials, JobTrial, TriedJob
+from agent.logic.training.trainer_messages import RowDryRunReply
+from agent.wire.answers.code import CodeDryRun, CodeDryRuns, TriedJob
 from agent.wire.answers.jobs import RowsVerdict
 from agent.wire.catalog_documents import Job
 
@@ -59,7 +59,7 @@ class _Report(Struct):
     failed: int | None = None
 
 
-def judge_rows(reply: RowTrialReply) -> tuple[CheckResult, str]:
+def judge_rows(reply: RowDryRunReply) -> tuple[CheckResult, str]:
     """Return the result of a trial, and the sentence for the operator."""
     if not reply.tried:
         return CheckResult.NOT_MEASURED, "there are no rows to train on"
@@ -80,7 +80,7 @@ def judge_rows(reply: RowTrialReply) -> tuple[CheckResult, str]:
     return CheckResult.PASSED, f"the code works on all {rows}{left_out}"
 
 
-class RowTrials:
+class RowDryRuns:
     """The trials of all jobs with ``epsilon`` and their own code."""
 
     def __init__(self, core: Core, code: AdminCode, ledgers: PrivacyLedgers) -> None:
@@ -240,7 +240,9 @@ class RowTrials:
             if machine.is_over:
                 remedy = "its model has learned nothing from these rows; use atoll code try before the next approval"
             if not machine.is_over or monotonic_s() - report.at < SHOWN_S:
-                yield Finding("private-rows", "advice", f"job {name}: {report.reason}", remedy, readers=~Reader.ALERTS)
+                yield Finding(
+                    "private-rows", "advice", f"job {name}: {report.reason}", remedy, readers=~Audience.ALERTS
+                )
 
     def routes(self) -> list[web.RouteDef]:
         """The route of ``atoll code try``, which the web UI does not serve."""
@@ -256,9 +258,9 @@ class RowTrials:
                         self._tried_before.add(job.id)
                     example = await asyncio.shield(self._start(job, is_asked=True))
                     if report := self.describe(job):
-                        trial = JobTrial.merge(TriedJob(id=job.id, dataset=job.dataset), report)
+                        trial = CodeDryRun.merge(TriedJob(id=job.id, dataset=job.dataset), report)
                         trial.example = example
                         jobs.append(trial)
-            return answer(CodeTrials(digest=digest.hex(), jobs=jobs))
+            return answer(CodeDryRuns(digest=digest.hex(), jobs=jobs))
 
         return [web.post("/1/code/try", try_code)]

@@ -37,7 +37,13 @@ from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.mesh_calls import Declined, Reply
 from agent.wire.residency_matching import is_within
-from agent.wire.statistics_messages import MaskedSums, MaskedSumsWanted, NoSumsYet, StatisticsOffer, StatisticsWanted
+from agent.wire.statistics_messages import (
+    MaskedSums,
+    MaskedSumsRequest,
+    NoSumsYet,
+    StatisticsOffer,
+    StatisticsOfferRequest,
+)
 
 SITES_AT_ONCE_MAX = 32
 """Sites that are asked at the same time. Each reads its data for some seconds, and its sums take up to 4 MiB here."""
@@ -67,10 +73,10 @@ class AdminStatistics:
             raise UsageError("request: expected the text of a JSON object")
         author = read_hex(body.get("author"), ID_BYTES, "author")
         signature = read_hex(body.get("signature"), 64, "signature")
-        wanted = StatisticsWanted(text, author, signature)
+        wanted = StatisticsOfferRequest(text, author, signature)
         return await answer_slowly(request, self.statistics(wanted))
 
-    async def statistics(self, wanted: StatisticsWanted) -> Statistics:
+    async def statistics(self, wanted: StatisticsOfferRequest) -> Statistics:
         """Return what may be shown of the total, and which sites are in it.
 
         Raises:
@@ -85,7 +91,7 @@ class AdminStatistics:
         finally:
             self._under_way -= 1
 
-    async def _collect(self, request: StatisticsRequest, wanted: StatisticsWanted) -> Statistics:
+    async def _collect(self, request: StatisticsRequest, wanted: StatisticsOfferRequest) -> Statistics:
         from agent.features.privacy.logic.data_statistics.disclosure import describe  # noqa: PLC0415 - loaded on first use
 
         sites = self._sites(request)
@@ -119,7 +125,7 @@ class AdminStatistics:
         return Statistics.merge(scope, await asyncio.to_thread(describe, totals))
 
     async def _offers(
-        self, sites: Iterable[SiteId], wanted: StatisticsWanted
+        self, sites: Iterable[SiteId], wanted: StatisticsOfferRequest
     ) -> tuple[list[StatisticsOffer], dict[SiteId, str]]:
         """Have the sites read their data; also return why some are left out."""
         offers: list[StatisticsOffer] = []
@@ -181,7 +187,7 @@ class AdminStatistics:
             and is_within(identity.claims.jurisdiction, request.residency, site.identities.groups)
         ]
 
-    async def _offer_of(self, site: SiteId, wanted: StatisticsWanted) -> StatisticsOffer | None:
+    async def _offer_of(self, site: SiteId, wanted: StatisticsOfferRequest) -> StatisticsOffer | None:
         """Return the site's offer; None if the site has no such data set.
 
         Raises:
@@ -199,7 +205,7 @@ class AdminStatistics:
             raise Malformed("its response is of another kind")
         return reply if isinstance(reply, StatisticsOffer) else None
 
-    async def _call(self, site: SiteId, wanted: StatisticsWanted | MaskedSumsWanted) -> Reply:
+    async def _call(self, site: SiteId, wanted: StatisticsOfferRequest | MaskedSumsRequest) -> Reply:
         if site == self._site.me:
             return await self._own.answer(site, wanted)
         member = self._site.swim.members().get(site)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.config.settings import SiteSettings
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
@@ -41,9 +41,9 @@ from agent.wire.residency_matching import is_within, stays_within
 from agent.wire.statistics_messages import (
     DataSums,
     MaskedSums,
-    MaskedSumsWanted,
+    MaskedSumsRequest,
     NoSumsYet,
-    StatisticsWanted,
+    StatisticsOfferRequest,
     signed_text,
 )
 
@@ -68,15 +68,15 @@ class _Offered(Struct):
     They are only in memory, so a restarted site cannot use them in a second cohort.
     """
 
-    wanted: StatisticsWanted
-    bound: DatasetPart
+    wanted: StatisticsOfferRequest
+    bound: DatasetSection
     own: OwnSums
     occasion: str
     """For the audit log."""
 
 
 class StatisticsContribution:
-    """Answers ``StatisticsWanted`` and ``MaskedSumsWanted``."""
+    """Answers ``StatisticsOfferRequest`` and ``MaskedSumsRequest``."""
 
     def __init__(
         self, settings: SiteSettings, driver: Driver, audit: AuditLog, ledgers: PrivacyLedgers, started_s: float
@@ -101,7 +101,7 @@ class StatisticsContribution:
             self._sums.clear()
         self._settings = settings
 
-    def checked(self, sender: SiteId, wanted: StatisticsWanted) -> tuple[StatisticsRequest, str]:
+    def checked(self, sender: SiteId, wanted: StatisticsOfferRequest) -> tuple[StatisticsRequest, str]:
         """Return the request, and who has signed it.
 
         Raises:
@@ -134,16 +134,16 @@ class StatisticsContribution:
             )
         return request, who
 
-    async def answer(self, sender: SiteId, wanted: StatisticsWanted | MaskedSumsWanted) -> Reply:
+    async def answer(self, sender: SiteId, wanted: StatisticsOfferRequest | MaskedSumsRequest) -> Reply:
         """An offer or masked sums, once the audit log has them; ``sender`` may be this site."""
         try:
-            if isinstance(wanted, MaskedSumsWanted):
+            if isinstance(wanted, MaskedSumsRequest):
                 return await self._masked(sender, wanted)
             return await self._offer(sender, wanted)
         except AtollError as error:
             return Declined(str(error)[:REASON_CHARS_MAX])
 
-    async def _offer(self, sender: SiteId, wanted: StatisticsWanted) -> Reply:
+    async def _offer(self, sender: SiteId, wanted: StatisticsOfferRequest) -> Reply:
         request, who = self.checked(sender, wanted)
         bound = self._settings.datasets.get(request.dataset)
         if bound is None or self._site.is_behind:
@@ -204,7 +204,7 @@ class StatisticsContribution:
         if request.at < self._started_s:
             raise Refused("it has started after the request was signed", mend="ask again, or set the clocks")
 
-    async def _masked(self, sender: SiteId, wanted: MaskedSumsWanted) -> Reply:
+    async def _masked(self, sender: SiteId, wanted: MaskedSumsRequest) -> Reply:
         if (offered := self._offered.get(wanted.request)) is None:
             raise Refused("it has restarted, or has had many other requests since it read its data")
         request, _ = self.checked(sender, offered.wanted)
@@ -234,7 +234,7 @@ class StatisticsContribution:
         )
         await self._audit.write(decision, int(wall_s() * 1000))
 
-    def _refusal(self, sender: SiteId, request: StatisticsRequest, bound: DatasetPart) -> str:
+    def _refusal(self, sender: SiteId, request: StatisticsRequest, bound: DatasetSection) -> str:
         """Why the operator's settings keep the sums here; empty if they do not."""
         if not bound.statistics:
             return f'its operator can allow it with statistics = ["*"] in [datasets.{request.dataset}]'
@@ -252,7 +252,7 @@ class StatisticsContribution:
             return f"{only}; the job's residency is {', '.join(request.residency) or 'anywhere'}"
         return ""
 
-    def _started(self, request: str, bound: DatasetPart) -> asyncio.Task[DataSums | SumsFailed]:
+    def _started(self, request: str, bound: DatasetSection) -> asyncio.Task[DataSums | SumsFailed]:
         """The task that reads the data for this request.
 
         Raises:
@@ -264,7 +264,7 @@ class StatisticsContribution:
             self._sums[request] = self._driver.spawn(self._read(request, bound))
         return self._sums[request]
 
-    async def _read(self, request: str, bound: DatasetPart) -> DataSums | SumsFailed:
+    async def _read(self, request: str, bound: DatasetSection) -> DataSums | SumsFailed:
         training = self._settings.training
         limits = (training.memory_bytes, training.code.memory_mib << 20)
         memory_bytes = min((limit for limit in limits if limit), default=0)
@@ -290,7 +290,7 @@ class StatisticsContribution:
             del self._sums[request]
 
 
-def _grouping_refusal(column: str, bound: DatasetPart) -> str:
+def _grouping_refusal(column: str, bound: DatasetSection) -> str:
     allowed = {*map(column_name, (bound.person, *bound.statistics))}
     if column and allowed.isdisjoint((ALL, column_name(column))):
         return f"its dataset's settings person and statistics do not name the column {column!r:.80}"

@@ -13,7 +13,7 @@ from agent.drivers.system.clock import wall_s
 from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.foundation.ids import SiteId
 from agent.wire.mesh_calls import Call, Reply
-from agent.wire.statistics_messages import MaskedSumsWanted, StatisticsWanted
+from agent.wire.statistics_messages import MaskedSumsRequest, StatisticsOfferRequest
 
 if TYPE_CHECKING:
     from agent.features.privacy.daemon.statistics_collection import AdminStatistics
@@ -58,7 +58,7 @@ class StatisticsOnDemand:
         """Handle the calls for statistics; pass all others to ``others``."""
 
         async def handle(sender: SiteId, message: Call) -> Reply:
-            if isinstance(message, StatisticsWanted | MaskedSumsWanted):
+            if isinstance(message, StatisticsOfferRequest | MaskedSumsRequest):
                 return await self._load_contribution().answer(sender, message)
             return await others(sender, message)
 

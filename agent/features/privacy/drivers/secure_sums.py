@@ -16,8 +16,8 @@ from statistics import mode
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.training.aggregation_process import ROUND_SAMPLES_MAX, Aggregated, AggregationProcess, WeightedUpdate
-from agent.drivers.training.privacy_filter_process import RELEASE_S_MAX, Gate
-from agent.features.privacy.drivers.sum_secrets import Kept, SumSecrets
+from agent.drivers.training.privacy_filter_process import RELEASE_S_MAX, PrivacyFilter
+from agent.features.privacy.drivers.sum_secrets import StoredSecret, SumSecrets
 from agent.features.privacy.logic.secure_sums.cohort import Cohort
 from agent.features.privacy.logic.secure_sums.envelopes import (
     PACKED_BYTES_MAX,
@@ -28,7 +28,7 @@ from agent.features.privacy.logic.secure_sums.envelopes import (
     tally_of,
 )
 from agent.features.privacy.logic.secure_sums.masks import Stream, masked
-from agent.features.privacy.logic.secure_sums.metric_rows import Figures, RoundKey
+from agent.features.privacy.logic.secure_sums.metric_rows import MetricLayout, RoundKey
 from agent.features.privacy.logic.secure_sums.site_secret import SiteSecret, usable_keys
 from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
@@ -52,7 +52,7 @@ class MaskedFiles(Struct):
     """None if only metrics are summed."""
 
 
-class Opened(Struct):
+class UnmaskedSum(Struct):
     """The result of a secure sum."""
 
     mean: Aggregated | None
@@ -64,7 +64,7 @@ class SecureSums:
     """Every step raises ``AttemptFailed`` or ``OSError`` if it fails, and gives the same bytes when it is repeated."""
 
     def __init__(
-        self, gate: Gate, aggregation: AggregationProcess, secrets: SumSecrets, folder: Callable[[str], Path]
+        self, gate: PrivacyFilter, aggregation: AggregationProcess, secrets: SumSecrets, folder: Callable[[str], Path]
     ) -> None:
         """``folder`` creates and returns the folder of a job id."""
         self._gate, self._aggregation, self._folder = gate, aggregation, folder
@@ -154,7 +154,7 @@ class SecureSums:
         words: Path | None,
         base: Path | None,
         carried: Path | None,
-    ) -> Opened:
+    ) -> UnmaskedSum:
         """Open the sum, and apply the job's rules to the mean.
 
         Without ``words`` and ``base``, only metrics were summed.
@@ -170,7 +170,7 @@ class SecureSums:
 
         found, masks, metrics, counts = await asyncio.to_thread(figures)
         if words is None or base is None:
-            return Opened(None, metrics, counts)
+            return UnmaskedSum(None, metrics, counts)
         with self._scratch(job, cohort.round) as wide, self._scratch(job, cohort.round) as mean:
             await asyncio.to_thread(wide.write_bytes, found.wide)
             with contextlib.ExitStack() as files:
@@ -182,9 +182,9 @@ class SecureSums:
             # The mean of integers would round a single update again, to the scale of each block's largest value.
             as_it_is = replace(job, is_float_mean=True)
             made = await self._aggregation.aggregate(as_it_is, cohort.round, [update], base, carried)
-        return Opened(made, metrics, counts)
+        return UnmaskedSum(made, metrics, counts)
 
-    def _site(self, job: Job, terms: "_Terms", key: bytes, **more: bytes) -> tuple[Kept, SiteSecret]:
+    def _site(self, job: Job, terms: "_Terms", key: bytes, **more: bytes) -> tuple[StoredSecret, SiteSecret]:
         kept = self.secrets.use(job.id, terms.given.round, key)
         if kept.base != terms.given.base:
             what = "the cohort of a secure aggregation has other parameters than the site"
@@ -217,7 +217,7 @@ class _Terms:
         self.cohort = Cohort(sha256(pack(given)).digest(), publics, given.threshold)
         # So many that any survivors have two honest sites with a metric.
         holders_min = len(keys) - given.survivors_min + given.colluders + 2
-        self.figures = Figures([key for key in keys if key is not None], holders_min)
+        self.figures = MetricLayout([key for key in keys if key is not None], holders_min)
 
     def place(self, site: SiteId) -> int:
         if site not in self.given.sites:

@@ -30,7 +30,7 @@ UNUSED_MAX: Final = 4
 KEY_IS_GONE: Final = "the site no longer has its key for this sum"
 
 
-class Kept(Struct):
+class StoredSecret(Struct):
     """What a site needs to take part in one sum."""
 
     secret: Annotated[bytes, Length(SECRET_BYTES)] = field(repr=False)
@@ -58,7 +58,7 @@ class SumSecrets:
         update: Path | None,
     ) -> bytes:
         """Draw a secret, and return the key to offer. ``update`` is moved here; None: only metrics are summed."""
-        kept = Kept(os.urandom(SECRET_BYTES), base, metrics, counts, update is not None)
+        kept = StoredSecret(os.urandom(SECRET_BYTES), base, metrics, counts, update is not None)
         key = pack(round_key(public_key(kept.secret), metrics, counts, sum_terms_digest(job)))
         path = self.path(job.id, round_, key, "secret")
         if not path.parent.exists():
@@ -71,7 +71,7 @@ class SumSecrets:
         replace_file(path, pack(kept), draft=path.with_suffix(".new"))  # a name that ``forget`` finds
         return key
 
-    def use(self, job_id: str, round_: int, key: bytes, **terms: bytes) -> Kept:
+    def use(self, job_id: str, round_: int, key: bytes, **terms: bytes) -> StoredSecret:
         """Return what was kept with ``key``, which from now on serves these ``terms`` only.
 
         The job's machine decides the same from the database; this holds also if that is replaced by an older one.
@@ -81,7 +81,7 @@ class SumSecrets:
         """
         path = self.path(job_id, round_, key, "secret")
         try:
-            kept = unpack(Kept, path.read_bytes())
+            kept = unpack(StoredSecret, path.read_bytes())
         except (FileNotFoundError, Malformed):
             why = "the round is over, the site was restored, or the key's file is damaged"
             raise AttemptFailed(KEY_IS_GONE, why=why, summary=KEY_IS_GONE, cause="site") from None

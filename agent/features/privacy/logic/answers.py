@@ -14,7 +14,7 @@ class HistogramBar(JsonObject):
     rows: int | None
 
 
-class NumberFigures(JsonObject):
+class NumberStatistics(JsonObject):
     """The keys that only a column of numbers or dates has."""
 
     mean: float | None = None
@@ -31,7 +31,7 @@ class ClassCounts(JsonObject):
     others: int | None = None
 
 
-class ColumnStatistics(NumberFigures, ClassCounts):
+class ColumnStatistics(NumberStatistics, ClassCounts):
     """A column, in the kind that most rows have."""
 
     kind: str

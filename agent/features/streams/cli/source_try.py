@@ -15,9 +15,9 @@ from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.text_files import unwritable
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
-from agent.features.streams.logic.answers import SourceTrial, TriedReadings, TriedRow
+from agent.features.streams.logic.answers import SourceDryRun, TriedReadings, TriedRow
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.wire.answers.streams import SiteStreams
 from agent.wire.documents.stream import Stream
@@ -30,7 +30,7 @@ START_S_MAX: Final = 120.0
 def try_source(args: argparse.Namespace) -> int:
     """Read the source for a while, report what has arrived, and save the last frame."""
     settings = effective_settings(args)
-    sources = DrawnShapes(settings.identity_dir).applied(settings.get_tables(SourcePart))
+    sources = DrawnShapes(settings.identity_dir).applied(settings.get_tables(SourceSection))
     if (part := sources.get(args.name)) is None:
         raise NotFound(
             "this site has no source of that name",  # not repeated: it may be an address with a password
@@ -57,7 +57,7 @@ def try_source(args: argparse.Namespace) -> int:
     outcome = run_process(command, START_S_MAX + 2 * seconds, stdin=asked.encode())
     if outcome.failure:
         raise UsageError(f"source {args.name} could not be tried", why=outcome.reason)
-    found = SourceTrial.merge(SourceTrial(source=args.name), SourceTrial.read(json.loads(outcome.output)))
+    found = SourceDryRun.merge(SourceDryRun(source=args.name), SourceDryRun.read(json.loads(outcome.output)))
     if fault := found.fault:
         last = f"; the last message is {found.message:.{MESSAGE_CHARS_SHOWN}}" if found.message else ""
         raise UsageError(

@@ -15,9 +15,9 @@ from agent.config.settings import SiteSettings
 from agent.drivers.system.extras import require
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
-from agent.features.streams.logic.answers import StreamTrial
+from agent.features.streams.logic.answers import StreamDryRun
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.errors import UsageError
 from agent.logic.catalog.toml_format import read
 from agent.wire.documents.stream import Stream
@@ -56,7 +56,7 @@ def try_stream(args: argparse.Namespace) -> int:
         is_elsewhere = "may not leave its site" in outcome.reason
         mend = f"try it at a site that serves {stream.model}; `atoll model list` names them" if is_elsewhere else ""
         raise UsageError(f"stream {stream.name} could not be tried", why=clean(outcome.reason), mend=mend)
-    found = StreamTrial(
+    found = StreamDryRun(
         stream=stream.name, source=source, **json.loads(outcome.output), events_file=str(events), video_file=str(video)
     )
     if args.json:
@@ -77,22 +77,22 @@ def _stream(file: Path, name: str | None) -> Stream:
     )
 
 
-def _source(settings: SiteSettings, stream: Stream, name: str | None) -> tuple[str | None, SourcePart]:
+def _source(settings: SiteSettings, stream: Stream, name: str | None) -> tuple[str | None, SourceSection]:
     """Return the source that the video stands for; one without lines and zones if the stream has none here."""
     names = [
         source
-        for source in settings.get_tables(SourcePart)
+        for source in settings.get_tables(SourceSection)
         if (source == name if name else fnmatchcase(source, stream.source))
     ]
     if len(names) > 1 or (name and not names):
         raise UsageError(
             "several sources match the stream" if names else f"this site has no source {name}",
-            why=f"this site has {', '.join(names or settings.get_tables(SourcePart)) or 'none'}",
+            why=f"this site has {', '.join(names or settings.get_tables(SourceSection)) or 'none'}",
             mend="say with --source whose lines and zones apply",
         )
     if not names:
-        return None, SourcePart()
-    return names[0], DrawnShapes(settings.identity_dir).applied(settings.get_tables(SourcePart))[names[0]]
+        return None, SourceSection()
+    return names[0], DrawnShapes(settings.identity_dir).applied(settings.get_tables(SourceSection))[names[0]]
 
 
 def _show_progress(text: bytes) -> None:
@@ -100,7 +100,7 @@ def _show_progress(text: bytes) -> None:
         print(text.partition(b"\n")[0].decode(errors="replace"), end="", file=sys.stderr, flush=True)
 
 
-def _print_summary(found: StreamTrial) -> None:
+def _print_summary(found: StreamDryRun) -> None:
     print(f"model    {found.model}, {found.model_ms:g} ms a frame")
     print(f"frames   {found.analysed} analysed, {found.still} still, {found.damaged} damaged")
     print(f"source   {found.source or 'none matches at this site, so there are no lines or zones'}")

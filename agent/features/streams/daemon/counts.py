@@ -17,9 +17,17 @@ from agent.daemon.core.findings import Finding, for_each
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.features.streams.drivers.totals_store import TotalsStore, existing_totals
 from agent.features.streams.logic.line_sides import inside_of, shape_warnings
-from agent.features.streams.logic.total_periods import DAY_S_MAX, Door, day_start, figures, local, periods, summed
+from agent.features.streams.logic.total_periods import (
+    DAY_S_MAX,
+    CountingLine,
+    day_start,
+    figures,
+    local,
+    periods,
+    summed,
+)
 from agent.features.streams.logic.totals import KEPT_DAYS, Series, quarter_of
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.errors import StoreFault, UsageError
 from agent.foundation.toml_reading import LengthLimit, keys_of, listed, read_table
 from agent.wire.answers.streams import CountedPeriod, CountPage, CountRow
@@ -58,7 +66,7 @@ class Counts:
     """A site's totals as of ``now``."""
 
     settings: SiteSettings
-    counting: Mapping[tuple[str, str], SourcePart]
+    counting: Mapping[tuple[str, str], SourceSection]
     """By stream and source: the shapes that should be counted now."""
     now: float
 
@@ -164,15 +172,15 @@ class Counts:
 
     def _read_door(
         self, store: TotalsStore, series: Series, start: int, end: int, by: str, *, is_current: bool
-    ) -> Door:
+    ) -> CountingLine:
         totals = store.read(series, start, end)
         added_at = self._added_at(store.first_seen_at(series), by)
         if is_current:
-            return Door(totals, added_at, removed_at=end)
+            return CountingLine(totals, added_at, removed_at=end)
         if not totals.seen:
-            return Door(totals, added_at, removed_at=start)
+            return CountingLine(totals, added_at, removed_at=start)
         _, last_seen_at = totals.seen[-1]
-        return Door(totals, added_at, removed_at=last_seen_at)
+        return CountingLine(totals, added_at, removed_at=last_seen_at)
 
     def _added_at(self, first_seen_at: float | None, by: str) -> float:
         """Return the start of the period in which a line was first seen, or of today if it never was."""
@@ -181,8 +189,8 @@ class Counts:
             return first.replace(minute=0, second=0, microsecond=0).timestamp()
         return day_start(first.date(), self._zone)
 
-    def _source(self, series: Series) -> SourcePart:
-        return self.settings.get_tables(SourcePart).get(series.source) or SourcePart()
+    def _source(self, series: Series) -> SourceSection:
+        return self.settings.get_tables(SourceSection).get(series.source) or SourceSection()
 
     def _text(self, unix_s: float) -> str:
         return local(unix_s, self._zone).isoformat()

@@ -22,7 +22,7 @@ from agent.features.streams.logic.device_alarms import AlarmRule
 from agent.features.streams.logic.device_history import DeviceHistory, KeptReading
 from agent.features.streams.logic.kept_readings_route import DEVICE_PATH
 from agent.features.streams.logic.source_spec import SILENT_AFTER_S
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.wire.documents.stream import Stream
@@ -67,7 +67,7 @@ class DevicePage:
             since=now - 3600 * hours,
             now=now,
             rule=AlarmRule(normal_answers(settings, stream, source), stream.classes),
-            gap_s=settings.get_tables(SourcePart)[source].silent_after_s or SILENT_AFTER_S,
+            gap_s=settings.get_tables(SourceSection)[source].silent_after_s or SILENT_AFTER_S,
             recent=remembered["recent"],
             changes=remembered["changes"],
             missing=state.missing if state else (),

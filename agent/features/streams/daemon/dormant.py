@@ -9,7 +9,7 @@ from agent.config import holding_kinds
 from agent.daemon.api.roles import LoginRoute, PageRoute, View
 from agent.daemon.core.dormant_feature import WAKE, Dormant
 from agent.daemon.core.feature_interface import Core
-from agent.features.streams.settings.sections import SinkPart, SourcePart
+from agent.features.streams.settings.sections import SinkSection, SourceSection
 from agent.wire.documents.stream import Stream
 from agent.wire.questions import COUNTS, LATEST_EVENTS, SOURCE, STREAMS
 
@@ -21,7 +21,7 @@ VIEWS: Final = (
 
 def _is_used(core: Core) -> bool:
     settings = core.settings
-    sources, sinks = settings.get_tables(SourcePart), settings.get_tables(SinkPart)
+    sources, sinks = settings.get_tables(SourceSection), settings.get_tables(SinkSection)
     if sources or sinks or settings.snapshots.sources:
         return True
     return any(map(os.path.exists, (settings.streams_dir, settings.totals_path, settings.streams_socket)))

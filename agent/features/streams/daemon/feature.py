@@ -18,7 +18,7 @@ from agent.features.streams.daemon.site_counts import SiteCounts
 from agent.features.streams.daemon.status import StreamStatus
 from agent.features.streams.daemon.supervisor import StreamSupervisor
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.wire.answers.streams import SiteStreams
 from agent.wire.documents.stream import Stream
 from agent.wire.questions import COUNTS, STREAMS
@@ -42,7 +42,7 @@ def wire_streams(core: Core) -> Feature:
         unmatched = {
             stream.name: stream.source
             for stream in streams
-            if stream.is_active and not any(map(stream.reads, core.settings.get_tables(SourcePart)))
+            if stream.is_active and not any(map(stream.reads, core.settings.get_tables(SourceSection)))
         }
         rows = status.listing(takes_null=bool(arguments.get("takes_null")))
         return SiteStreams(

@@ -11,13 +11,13 @@ from agent.daemon.api.data_provenance import figures_of
 from agent.daemon.core.called_models import affected_model
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, for_each
-from agent.daemon.core.holdings import Change, Finder, Found, Uncertain
+from agent.daemon.core.holdings import Change, Finder, Found, PossibleHolding
 from agent.daemon.core.on_demand_worker import OnDemandWorker
 from agent.drivers.system.clock import wall_s
 from agent.features.streams.daemon.plan import plan_runs
 from agent.features.streams.daemon.status import StreamStatus
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.ids import SiteId
 from agent.wire.documents.stream import Stream
 
@@ -36,7 +36,7 @@ def stream_holdings(
         for run in plan_runs(core.site.catalog.of_kind(Stream), core.settings, core.site.identities.groups):
             model = change.stream_models.get(run.stream.name, run.stream.model)
             if run.may_run and (needed := await affected_model(core, change, model)):
-                may_leave = change.lost_models and core.settings.get_tables(SourcePart)[run.source].residency
+                may_leave = change.lost_models and core.settings.get_tables(SourceSection)[run.source].residency
                 fallback = " from here or another site within its residency" if may_leave else ""
                 found.append(f"{run.stream.name} on {run.source} needs {needed}{fallback}")
         return found
@@ -46,19 +46,19 @@ def stream_holdings(
             return []
         backlog = status.backlog if worker.process else await asyncio.to_thread(_read_backlog, outbox)
         if backlog is None:
-            return [Uncertain("", "its outbox cannot be read now")]
+            return [PossibleHolding("", "its outbox cannot be read now")]
         return [f"{count} for sink {sink}" for sink, count in backlog.items()]
 
     def snapshots(*_: object) -> Found:
         return [
-            name for name in core.settings.get_tables(SourcePart) if is_listed(name, core.settings.snapshots.sources)
+            name for name in core.settings.get_tables(SourceSection) if is_listed(name, core.settings.snapshots.sources)
         ]
 
     def totals(*_: object) -> Found:
         return ["" for _ in TOTALS.files(core.settings)]
 
     def drawings(*_: object) -> Found:
-        sources = core.settings.get_tables(SourcePart)
+        sources = core.settings.get_tables(SourceSection)
         return [name for name, source in shapes.applied(sources).items() if source != sources[name]]
 
     return {

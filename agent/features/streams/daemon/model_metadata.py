@@ -9,7 +9,7 @@ from agent.daemon.models.served_metadata import list_callers
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.features.streams.logic.answers import ModelOfStream
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.errors import AtollError
 
 WITHIN_S: Final = 5.0
@@ -18,7 +18,7 @@ WITHIN_S: Final = 5.0
 
 async def model_metadata(core: Core, model: str, source: str) -> ModelOfStream:
     """Return what a stream of this model and source is checked against."""
-    urls = [part.url for name, part in core.settings.get_tables(SourcePart).items() if fnmatchcase(name, source)]
+    urls = [part.url for name, part in core.settings.get_tables(SourceSection).items() if fnmatchcase(name, source)]
     has_frames = any(url and not url.lower().startswith("mqtt") for url in urls)
     with closing(GatewayClient(core.settings.calls_socket)) as client, suppress(TimeoutError):
         async with link_timeout(WITHIN_S, core.site.swim.slowest_link_s()):

@@ -1,7 +1,7 @@
 """Finds the data set that keeps a stream's readings, and the answers that mean a device is well."""
 
 from agent.config.settings import SiteSettings
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.wire.documents.stream import Stream
 
 
@@ -13,7 +13,7 @@ def dataset_of(settings: SiteSettings, stream: Stream) -> str | None:
 
 def normal_answers(settings: SiteSettings, stream: Stream, source: str) -> tuple[str, ...]:
     """Return the source's ``normal_answers``, or else the data set's ``silence``; nothing if neither is set."""
-    if stated := settings.get_tables(SourcePart)[source].normal_answers:
+    if stated := settings.get_tables(SourceSection)[source].normal_answers:
         return stated
     name = dataset_of(settings, stream)
     dataset = settings.datasets[name] if name else None

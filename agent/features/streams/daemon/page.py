@@ -41,7 +41,7 @@ from agent.features.streams.settings.drawn_shapes import DrawnShapes
 from agent.foundation.errors import AtollError
 from agent.foundation.json_object import JsonObject
 from agent.wire.answers.streams import CountPage, CountRow, LatestEvents
-from agent.wire.question_types import EventsWanted
+from agent.wire.question_types import EventsRequest
 from agent.wire.questions import COUNTS, LATEST_EVENTS, SOURCE, STREAMS, Answer, Arguments, Question
 
 if TYPE_CHECKING:
@@ -192,7 +192,7 @@ class PageStreams:
         return [CountPage(site=site, rows=[], withheld=[], notes=[], is_left_out=True)]
 
     async def _latest(self, site: str, listing: _Listing) -> list[LatestEvents]:
-        wanted: EventsWanted = {"source": listing.query.get("source", ""), "stream": listing.query.get("stream", "")}
+        wanted: EventsRequest = {"source": listing.query.get("source", ""), "stream": listing.query.get("stream", "")}
         return [await self._ask(site, LATEST_EVENTS, wanted)]
 
     async def _show_shapes(self, request: web.Request) -> web.Response:

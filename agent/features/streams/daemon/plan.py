@@ -7,7 +7,7 @@ from typing import Final
 from agent.config.data_origins import source_origins
 from agent.config.settings import SiteSettings
 from agent.features.streams.logic.stream_messages import StreamProblem
-from agent.features.streams.settings.sections import SinkPart
+from agent.features.streams.settings.sections import SinkSection
 from agent.wire.documents.stream import Stream
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, is_within
@@ -47,7 +47,7 @@ def plan_runs(streams: Iterable[Stream], settings: SiteSettings, groups: Sequenc
 
 
 def _planned(stream: Stream, source: Origin, settings: SiteSettings, groups: Sequence[Group]) -> PlannedRun:
-    sink, label = settings.get_tables(SinkPart).get(stream.sink), source.residency
+    sink, label = settings.get_tables(SinkSection).get(stream.sink), source.residency
     if sink is None and stream.sink:
         evidence = f"stream {stream.name} has no sink: this site lacks [sinks.{stream.sink}], so its events wait"
         return PlannedRun(stream, source, StreamProblem("stream-sink", evidence, "add that table, then atoll reload"))

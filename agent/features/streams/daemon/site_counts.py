@@ -14,7 +14,7 @@ from agent.daemon.core.site_names import name_of
 from agent.drivers.system.clock import wall_s
 from agent.features.streams.logic.answers import CountingSites
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.logic.training.origin_policy import VIEWER
 from agent.wire.answers.streams import CountPage
 from agent.wire.documents.stream import Stream
@@ -47,7 +47,7 @@ class SiteCounts:
 
     def findings(self) -> Iterable[Finding]:
         """Return the warnings about lines and zones."""
-        lost = [*self._shapes.cropped_away(self._core.settings.get_tables(SourcePart))]
+        lost = [*self._shapes.cropped_away(self._core.settings.get_tables(SourceSection))]
         cropped = for_each("stream-shapes", "advice", lost, "draw it again, or widen the crop") if lost else ()
         return [*cropped, *(self._counts().findings() if self._counting() else ())]
 
@@ -62,8 +62,8 @@ class SiteCounts:
                 self._metrics = await self._counts().metrics() if self._counting() else ""
             await asyncio.sleep(METRICS_EVERY_S)
 
-    def _counting(self) -> dict[tuple[str, str], SourcePart]:
-        sources = self._shapes.applied(self._core.settings.get_tables(SourcePart))
+    def _counting(self) -> dict[tuple[str, str], SourceSection]:
+        sources = self._shapes.applied(self._core.settings.get_tables(SourceSection))
         streams = [stream for stream in self._core.site.catalog.of_kind(Stream) if stream.events == "tracks"]
         return {(stream.name, name): part for stream in streams for name, part in sources.items() if stream.reads(name)}
 

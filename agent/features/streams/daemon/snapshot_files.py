@@ -13,7 +13,7 @@ from typing import Any, Final
 from agent.config.sections.people import is_listed
 from agent.config.settings import SiteSettings
 from agent.drivers.system.state_files import replace_file
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.disk_space import RESERVE_BYTES
 
 FREE_BYTES_MIN: Final = 3 * RESERVE_BYTES
@@ -30,9 +30,9 @@ def _digest(*parts: object) -> str:
 
 def _folder(settings: SiteSettings, source: str) -> Path | None:
     """Its name depends on the residency, so that no snapshot is shown under another one than it was taken with."""
-    if source not in settings.get_tables(SourcePart) or not is_listed(source, settings.snapshots.sources):
+    if source not in settings.get_tables(SourceSection) or not is_listed(source, settings.snapshots.sources):
         return None
-    return settings.snapshots_dir / f"{source}-{_digest(*sorted(settings.get_tables(SourcePart)[source].residency))}"
+    return settings.snapshots_dir / f"{source}-{_digest(*sorted(settings.get_tables(SourceSection)[source].residency))}"
 
 
 def snapshot_path(settings: SiteSettings, event: Mapping[str, Any]) -> Path | None:
@@ -63,7 +63,7 @@ def _is_fresh(settings: SiteSettings, stored_at: float, unix_s: float) -> bool:
 
 def sweep_snapshots(settings: SiteSettings, unix_s: float) -> None:
     """Delete the snapshots that lack consent, have expired or exceed the limit; raises ``OSError``."""
-    allowed = {_folder(settings, source) for source in settings.get_tables(SourcePart)}
+    allowed = {_folder(settings, source) for source in settings.get_tables(SourceSection)}
     files = []
     for path in settings.snapshots_dir.glob("*/*"):
         with suppress(FileNotFoundError):

@@ -21,7 +21,7 @@ from agent.features.streams.logic.line_sides import inside_of, shape_warnings
 from agent.features.streams.logic.liveness import NAME_CHARS_MAX
 from agent.features.streams.logic.total_periods import local
 from agent.features.streams.settings.drawn_shapes import DrawnShapes, checked_shapes
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.errors import NotFound, UsageError
 from agent.wire.answers.streams import LatestEvents, ShownEvent
 from agent.wire.origin import Origin
@@ -110,7 +110,7 @@ class SourceAccess:
 
     def shapes(self, name: str) -> SourceShapes:
         """Return the shapes in effect and those of the settings, each line with its inside."""
-        sources = self._core.settings.get_tables(SourcePart)
+        sources = self._core.settings.get_tables(SourceSection)
         source = self._shapes.applied(sources)[self._origin(name).name]
         warnings = [*shape_warnings(source.lines, source.zones, source.inside, source.stay_s_max)]
         applied = _describe_shapes(source)
@@ -123,7 +123,7 @@ class SourceAccess:
         )
 
     def _origin(self, name: str) -> Origin:
-        if (source := self._core.settings.get_tables(SourcePart).get(name)) is None:
+        if (source := self._core.settings.get_tables(SourceSection).get(name)) is None:
             raise NotFound(f"this site has no source {name[:80]!r}")
         return Origin("source", name, source.residency)
 
@@ -139,7 +139,7 @@ class SourceAccess:
                 if before[kind].get(key) != after[kind].get(key)
             }
             await self._access.record(requester, f"source {name}", "drew", ", ".join(sorted(changed)))
-            await asyncio.to_thread(self._shapes.save, self._core.settings.get_tables(SourcePart), name, shapes)
+            await asyncio.to_thread(self._shapes.save, self._core.settings.get_tables(SourceSection), name, shapes)
         self._on_drawn()
         return self.shapes(name)
 
@@ -177,6 +177,6 @@ class SourceAccess:
             return {}
 
 
-def _describe_shapes(source: SourcePart) -> Shapes:
+def _describe_shapes(source: SourceSection) -> Shapes:
     inside = {name: inside_of(line, source.inside.get(name)) for name, line in source.lines.items()}
     return Shapes(lines=source.lines, zones=source.zones, inside=inside)

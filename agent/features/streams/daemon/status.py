@@ -13,7 +13,7 @@ from agent.daemon.core.findings import Finding, for_each
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.features.streams.daemon.plan import PlannedRun
 from agent.features.streams.logic.stream_messages import RunStatus, StreamProblem, StreamReport
-from agent.wire.answers.streams import SinkRow, StreamFigures, StreamRow
+from agent.wire.answers.streams import SinkRow, StreamMetrics, StreamRow
 from agent.wire.origin import Origin
 
 POINT_S: Final = 30
@@ -85,7 +85,7 @@ class StreamStatus:
         has_events = any(sink["waiting"] for sink in self._delivery["sinks"].values())
         return has_events or bool(self._delivery.get("has_status"))
 
-    def listing(self, *, takes_null: bool = True) -> StreamFigures:
+    def listing(self, *, takes_null: bool = True) -> StreamMetrics:
         """Return the streams and sinks. Older sites lack ``takes_null``, and fail unless two figures are numbers."""
         blank = None if takes_null else 0
         sinks = []
@@ -93,7 +93,7 @@ class StreamStatus:
             withheld = SinkRow(waiting=None, delivered=None, problem="", sink=name)
             sinks.append(derived(SinkRow(sink=name, **row), self.origins(), withheld))
         streams = [self._row(run, blank) for run in self._runs()]
-        return StreamFigures(
+        return StreamMetrics(
             streams=streams, sinks=sinks, dropped=derived(self._delivery["dropped"], self.origins(), blank)
         )
 

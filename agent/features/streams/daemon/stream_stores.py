@@ -18,7 +18,7 @@ from agent.features.streams.drivers.inbox_store import keep_only_readings
 from agent.features.streams.drivers.totals_store import DamagedTotals, existing_totals
 from agent.features.streams.logic.source_spec import finished_files_name
 from agent.features.streams.settings.drawn_shapes import read_drawings
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.wire.documents.stream import Stream
 from agent.wire.residency_matching import Group, is_within
@@ -140,6 +140,6 @@ def former_file_lists(settings: SiteSettings, streams: Iterable[str]) -> list[Pa
     used = {
         finished_files_name(stream, name, source.url)
         for stream in streams
-        for name, source in settings.get_tables(SourcePart).items()
+        for name, source in settings.get_tables(SourceSection).items()
     }
     return [file for file in settings.streams_dir.glob("folder-*") if file.name.removesuffix("-journal") not in used]

@@ -28,7 +28,7 @@ from agent.features.streams.logic.stream_messages import (
     StreamWorkerSettings,
 )
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
-from agent.features.streams.settings.sections import SinkPart, SourcePart
+from agent.features.streams.settings.sections import SinkSection, SourceSection
 from agent.foundation.errors import AtollError
 from agent.logic.audit.hash_chain import Decision
 from agent.logic.audit.sink_batches import permitted
@@ -64,7 +64,7 @@ class StreamSupervisor:
 
     async def forget_readings(self) -> None:
         """Have the worker drop the readings that it remembers of devices."""
-        sources = self._core.settings.get_tables(SourcePart).values()
+        sources = self._core.settings.get_tables(SourceSection).values()
         if self.worker.process and any(part.url_file or part.url.lower().startswith("mqtt") for part in sources):
             await self._erase("/forget-readings", {})
 
@@ -85,7 +85,7 @@ class StreamSupervisor:
         runs = tuple((run.stream, run.source) for run in plan if run.may_run)
         self._may_have_events |= bool(runs)
         # The worker deletes the inbox once it has ended the sessions of former sources.
-        may_owe_events = core.settings.get_tables(SinkPart) and self._may_have_events
+        may_owe_events = core.settings.get_tables(SinkSection) and self._may_have_events
         is_owing = may_owe_events or os.path.exists(core.settings.inbox_path)  # noqa: PTH110 - never raises
         if not (runs or self._erasures or is_owing):
             return Demand(None, FOLLOW_EVERY_S if plan else None)
@@ -139,8 +139,8 @@ def _sections(settings: SiteSettings, shapes: DrawnShapes) -> bytes:
         "network": table(settings.network),
         "maintenance": {"time_zone": zone} if (zone := settings.maintenance.time_zone) else {},
         "storage": table(settings.storage),
-        "sources": {name: table(part) for name, part in shapes.applied(settings.get_tables(SourcePart)).items()},
+        "sources": {name: table(part) for name, part in shapes.applied(settings.get_tables(SourceSection)).items()},
         "snapshots": table(settings.snapshots),
-        "sinks": {name: table(part) for name, part in settings.get_tables(SinkPart).items()},
+        "sinks": {name: table(part) for name, part in settings.get_tables(SinkSection).items()},
     }
     return json.dumps(sections, default=str).encode()

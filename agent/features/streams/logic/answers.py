@@ -122,14 +122,14 @@ class FoundObject(JsonObject):
     box: list[float]
 
 
-class Picture(Snapshot):
+class LatestFrame(Snapshot):
     """The frame that was analysed last."""
 
     at: float = 0
     boxes: Sequence[FoundObject] = ()
 
 
-class SourceView(Picture, Devices, Events):
+class SourceView(LatestFrame, Devices, Events):
     """A source's present picture or its devices."""
 
     utc_offset_s: float
@@ -214,7 +214,7 @@ class SourceFault(JsonObject):
     remedy: str
 
 
-class SourceTrial(JsonObject):
+class SourceDryRun(JsonObject):
     """The result of ``atoll source try``: a ``fault``, a picture, or a reading with the keys of ``TriedReadings``."""
 
     source: str = ""
@@ -233,7 +233,7 @@ class SourceTrial(JsonObject):
     file: str = ""
 
 
-class StreamTrial(JsonObject):
+class StreamDryRun(JsonObject):
     """The result of ``atoll stream try``. The command adds the keys that have a default."""
 
     stream: str = ""

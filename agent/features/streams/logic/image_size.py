@@ -15,7 +15,7 @@ Size = tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Fit:
+class SizeRequirement:
     """What a model needs of a picture."""
 
     mode: Literal["whole", "stretch", "within", "cover"] = "whole"
@@ -26,7 +26,7 @@ class Fit:
     """Whether the model takes one colour after the other."""
 
 
-def picture_size(width: float, height: float, width_max: int, fit: Fit | None) -> Size:
+def picture_size(width: float, height: float, width_max: int, fit: SizeRequirement | None) -> Size:
     """Return the size in which a picture with square pixels is delivered. It keeps its shape, and never grows."""
     scale = min(1.0, (width_max or width) / width, math.sqrt(PIXELS_MAX / (width * height)))
     if fit and fit.mode != "whole":

@@ -20,22 +20,22 @@ SIMILAR: Final = 0.87
 """Above the similarity of "normal" and "abnormal"."""
 
 
-class Misfit(UsageError):
+class ModelMismatch(UsageError):
     """The stream can give no right events with this version of its model."""
 
 
 def check_fit(stream: Stream, signature: Signature) -> str:
-    """Return a warning if the model lacks some of the stream's classes; raise ``Misfit`` if nothing could count."""
+    """Return a warning if the model lacks classes of the stream; raise ``ModelMismatch`` if nothing could count."""
     model = f"{signature.name}:{signature.version}"
     names = names_of(signature)
     task = dict((picture_signature(signature) or signature).notes).get("task", "")
     predicted = names.prediction.classes if names and names.prediction and not names.entries else ()
     if stream.events == "tracks" and (predicted or task.endswith("classification")):
         mend = 'use a detector, or set events = "changes"'
-        raise Misfit(f'events = "tracks" needs boxes, and {model} is a classifier', mend=mend)
+        raise ModelMismatch(f'events = "tracks" needs boxes, and {model} is a classifier', mend=mend)
     if task == "depth-estimation":
         mend = "call it from a Python model that returns a few values"
-        raise Misfit(f"{model} returns only images, which events never hold", mend=mend)
+        raise ModelMismatch(f"{model} returns only images, which events never hold", mend=mend)
     known = listed_classes(stream, signature)
     if not known or not (unknown := [name for name in stream.classes if name not in known]):
         return ""
@@ -43,7 +43,7 @@ def check_fit(stream: Stream, signature: Signature) -> str:
     what = f"{model} has no class {', '.join(map(repr, unknown[:CLASSES_SHOWN]))}"
     why = f"it has {', '.join(nearest)}{' and others' if len(known) > len(nearest) else ''}"
     if len(unknown) == len(stream.classes):
-        raise Misfit(what, why=why, mend="correct the stream's `classes`")
+        raise ModelMismatch(what, why=why, mend="correct the stream's `classes`")
     return f"{what}: {why}"
 
 

@@ -13,7 +13,7 @@ import numpy as np
 import orjson
 from numpy.typing import NDArray
 
-from agent.features.streams.logic.image_size import FRAME_BYTES_MAX, PIXELS_MAX, Fit
+from agent.features.streams.logic.image_size import FRAME_BYTES_MAX, PIXELS_MAX, SizeRequirement
 from agent.foundation.errors import UsageError
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_answers import (
@@ -71,7 +71,7 @@ class ModelRequest:
         )
 
 
-def frame_fit(signature: Signature) -> Fit:
+def frame_fit(signature: Signature) -> SizeRequirement:
     """Return what a model needs of a frame, as far as its metadata says."""
     noted = _read_noted_fit(signature)
     if noted is not None:
@@ -82,12 +82,12 @@ def frame_fit(signature: Signature) -> Fit:
             (height, width, _), is_planar, _ = _pixel_layout(signature, required[0])
             is_fixed = FREE not in (width, height) and 0 < width * height <= PIXELS_MAX
             if is_fixed:
-                return Fit("stretch", width, height, is_planar)
-            return Fit(is_planar=is_planar)
-    return Fit()
+                return SizeRequirement("stretch", width, height, is_planar)
+            return SizeRequirement(is_planar=is_planar)
+    return SizeRequirement()
 
 
-def _read_noted_fit(signature: Signature) -> Fit | None:
+def _read_noted_fit(signature: Signature) -> SizeRequirement | None:
     """Return the size in the notes of a model that takes whole pictures."""
     notes = dict(signature.notes)
     if picture_signature(signature):
@@ -95,13 +95,13 @@ def _read_noted_fit(signature: Signature) -> Fit | None:
         if size:
             height, width = map(int, size.groups())
             if notes["task"] == "classify":
-                return Fit("cover", width, height)
-            return Fit("within", width, height)
+                return SizeRequirement("cover", width, height)
+            return SizeRequirement("within", width, height)
     if signature.platform == PYTHON:
         size = _SIZE.fullmatch(notes.get("image_size", ""))
         if size:
             height, width = map(int, size.groups())
-            return Fit("cover", width, height)
+            return SizeRequirement("cover", width, height)
     return None
 
 

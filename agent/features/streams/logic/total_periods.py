@@ -11,7 +11,7 @@ from itertools import accumulate, islice, takewhile
 from typing import Final, NamedTuple
 
 from agent.features.streams.logic.totals import QUARTER_S, Quarter, Totals, quarter_of
-from agent.wire.answers.streams import PeriodFigures
+from agent.wire.answers.streams import PeriodTotals
 
 FIGURES: Final = ("in", "out", "occupancy", "occupancy_mean", "spent_s", "stay_s")
 DAY_S_MAX: Final = 26 * 3600
@@ -25,7 +25,7 @@ MISSED_EXITS_S: Final = 60.0
 """After more blind time than a restart takes, those who still seem to be inside may have left unseen."""
 
 
-class Door(NamedTuple):
+class CountingLine(NamedTuple):
     """A line that is part of a sum between two Unix times."""
 
     totals: Totals
@@ -72,7 +72,7 @@ def periods(start: int, end: float, by: str, zone: tzinfo | None) -> Iterator[tu
         start = following
 
 
-def summed(doors: Sequence[Door], start: float, end: float) -> Totals:
+def summed(doors: Sequence[CountingLine], start: float, end: float) -> Totals:
     """Return the totals of several doors to one place, which is seen only while all doors of that time are."""
     gaps = _gaps_between(sorted(span for door in doors for span in door.totals.seen), start, end)
     for door in doors:
@@ -96,7 +96,7 @@ def figures(
     now: float,
     *,
     has_other_doors: bool,
-) -> Iterator[PeriodFigures]:
+) -> Iterator[PeriodTotals]:
     """Yield the figures of each span. ``days`` cover the spans, and each begins with nobody inside."""
     levels = _levels_by_quarter(kind, totals, days, now, has_other_doors=has_other_doors)
     for start, planned_end in spans:
@@ -106,7 +106,7 @@ def figures(
         quarters = [totals.quarters[at] for at in starts if at in totals.quarters]
         blind_s = sum(until - since for since, until in gaps)
         seen_s = end - start - blind_s
-        row = PeriodFigures(
+        row = PeriodTotals(
             in_=None,
             out=None,
             occupancy=None,
@@ -153,7 +153,7 @@ def _list_longest(gaps: Sequence[tuple[float, float]]) -> list[list[int]]:
 
 
 def _sum_up(
-    row: PeriodFigures, kind: str, quarters: Sequence[Quarter], levels: Sequence[_Level], known_s: float
+    row: PeriodTotals, kind: str, quarters: Sequence[Quarter], levels: Sequence[_Level], known_s: float
 ) -> None:
     """Set those of a span's ``FIGURES`` that are known."""
     entered = sum(quarter.entered for quarter in quarters)

@@ -21,7 +21,7 @@ STRETCHES_MAX: Final = 64
 """Each missing video leaves one. With ten people in the picture, they take about 20 MB."""
 
 
-class Look(NamedTuple):
+class AnalysedFrame(NamedTuple):
     """An analysed frame."""
 
     at: float
@@ -49,11 +49,11 @@ class _Stretch:
 
     began_at: float
     ended_at: float = 0.0
-    head: list[Look] = field(default_factory=list)
-    tail: deque[Look] = field(default_factory=lambda: deque(maxlen=EDGE_FRAMES))
+    head: list[AnalysedFrame] = field(default_factory=list)
+    tail: deque[AnalysedFrame] = field(default_factory=lambda: deque(maxlen=EDGE_FRAMES))
 
 
-class Seams:
+class VideoBoundaries:
     """The loose ends of one stream on one folder."""
 
     def __init__(self) -> None:
@@ -63,7 +63,7 @@ class Seams:
         self._frames = 0
         self._tracked_at = 0.0
 
-    def add(self, recording: Recording, look: Look, tracked_at: float, *, is_repeated: bool) -> None:
+    def add(self, recording: Recording, look: AnalysedFrame, tracked_at: float, *, is_repeated: bool) -> None:
         """Note a frame of a video, with its time on the clock of the tracks."""
         stretch = self._current
         if stretch is None or self._follows_gap(stretch, recording, look):
@@ -85,7 +85,7 @@ class Seams:
             if is_repeated:  # what its first reading has counted is not known
                 stretch.began_at = -math.inf
 
-    def _follows_gap(self, stretch: _Stretch, recording: Recording, look: Look) -> bool:
+    def _follows_gap(self, stretch: _Stretch, recording: Recording, look: AnalysedFrame) -> bool:
         """Whether the frame begins a video that does not continue the stretch."""
         if recording == self._recording:
             return False
@@ -128,7 +128,7 @@ class Seams:
         self._stretches.remove(earlier)
 
 
-def _track_again(machine: Tracks, earlier: _Stretch, later: _Stretch) -> list[Look]:
+def _track_again(machine: Tracks, earlier: _Stretch, later: _Stretch) -> list[AnalysedFrame]:
     """Return the frames after a seam, with the events that they would have had without it."""
     now = 0.0
     for look in earlier.tail:
@@ -146,12 +146,12 @@ def _adjoin(earlier: _Stretch, later: _Stretch) -> bool:
     return earlier.ended_at < later.ended_at and abs(later.began_at - earlier.ended_at) <= SEAM_S
 
 
-def _stays_before(look: Look, change: int, seam_at: float) -> Iterator[Correction]:
+def _stays_before(look: AnalysedFrame, change: int, seam_at: float) -> Iterator[Correction]:
     for zone in look.occupied_zones:
         yield Correction({"event": "stayed", "zone": zone, "seconds": look.step_s, "at": seam_at}, change, seam_at)
 
 
-def _only_in(looks: Sequence[Look], others: Sequence[Look]) -> Iterator[Event]:
+def _only_in(looks: Sequence[AnalysedFrame], others: Sequence[AnalysedFrame]) -> Iterator[Event]:
     """Yield the events that the other reading lacks. The readings differ at the seam, so the last are paired first."""
     unpaired = [_counted_as(event) for look in others for event in look.events]
     for look in reversed(looks):

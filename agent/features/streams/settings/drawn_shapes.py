@@ -16,7 +16,7 @@ from agent.config.holding_kinds import DRAWINGS_FILE
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import keep_beside_keys
 from agent.drivers.system.state_files import read_state_file, require_type
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.errors import Corruption, UsageError
 from agent.foundation.toml_reading import keys_of, listed, read_table
 
@@ -25,24 +25,24 @@ FILE_NAME: Final = DRAWINGS_FILE
 _log = logging.getLogger("atoll.streams")
 
 
-def shapes_of(source: SourcePart) -> dict[str, Any]:
+def shapes_of(source: SourceSection) -> dict[str, Any]:
     """Return ``lines``, ``zones`` and ``inside``."""
     return _geometry(source) | {"inside": source.inside}
 
 
-def _geometry(source: SourcePart) -> dict[str, Any]:
+def _geometry(source: SourceSection) -> dict[str, Any]:
     return {"lines": source.lines, "zones": source.zones}
 
 
 def checked_shapes(shapes: Mapping[str, Any]) -> dict[str, Any]:
     """Return them as ``shapes_of`` does, or raise ``UsageError``."""
-    source, problems = read_table(keys_of(SourcePart), SourcePart, shapes)
+    source, problems = read_table(keys_of(SourceSection), SourceSection, shapes)
     if source is None:
         raise UsageError("these lines and zones cannot be used", why=listed(problems))
     return shapes_of(source)
 
 
-def _drawn_on(source: SourcePart, drawing: Mapping[str, Any]) -> SourcePart:
+def _drawn_on(source: SourceSection, drawing: Mapping[str, Any]) -> SourceSection:
     """An ``inside`` that was edited in the settings since the drawing applies, and leaves the drawn lines in place."""
     edited = {line: side for line, side in source.inside.items() if drawing.get("over_inside", {}).get(line) != side}
     drawn = replace(source, **drawing["drawn"])
@@ -80,19 +80,19 @@ class DrawnShapes:
         except Corruption as error:
             _log.error("the drawings cannot be read, so the settings' lines and zones apply: %s", error)
 
-    def applied(self, sources: Mapping[str, SourcePart]) -> dict[str, SourcePart]:
+    def applied(self, sources: Mapping[str, SourceSection]) -> dict[str, SourceSection]:
         """Return the sources of the settings, with the lines and zones that are in effect."""
         drawn = {name: _drawn_on(sources[name], drawing) for name, drawing in self._valid(sources).items()}
         return {**sources, **drawn}
 
-    def cropped_away(self, sources: Mapping[str, SourcePart]) -> Iterator[str]:
+    def cropped_away(self, sources: Mapping[str, SourceSection]) -> Iterator[str]:
         """Describe each drawn line and zone that is no longer in the picture."""
         for source, drawing in self._valid(sources).items():
             for kind, visible in _geometry(_drawn_on(sources[source], drawing)).items():
                 for name in sorted(drawing["drawn"][kind].keys() - visible.keys()):
                     yield f"source {source}: {name} was drawn outside the present crop"
 
-    def save(self, sources: Mapping[str, SourcePart], name: str, shapes: Mapping[str, Any]) -> None:
+    def save(self, sources: Mapping[str, SourceSection], name: str, shapes: Mapping[str, Any]) -> None:
         """Store a drawing for one of ``sources`` durably, or raise ``UsageError`` or ``StoreFault``."""
         drawn = checked_shapes({"inside": self.applied(sources)[name].inside, **shapes})
         drawing: dict[str, Any] = {
@@ -107,7 +107,7 @@ class DrawnShapes:
         self._drawings = drawings
         _log.info("an admin has drawn the lines and zones of source %s", name)
 
-    def _valid(self, sources: Mapping[str, SourcePart]) -> dict[str, dict[str, Any]]:
+    def _valid(self, sources: Mapping[str, SourceSection]) -> dict[str, dict[str, Any]]:
         drawings = self._drawings.items()
         return {
             name: drawing

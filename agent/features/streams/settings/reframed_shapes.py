@@ -5,14 +5,14 @@ from itertools import pairwise
 from typing import Any
 
 from agent.features.streams.logic.line_sides import SIDES, Points, inner_side
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 
 _MIDDLE = 0.5 + 0.5j
 _ENDS = 2
 _CORNERS_MIN = 3
 
 
-def reframed(shapes: Mapping[str, Any], rotate: int, crop: Sequence[float], source: SourcePart) -> dict[str, Any]:
+def reframed(shapes: Mapping[str, Any], rotate: int, crop: Sequence[float], source: SourceSection) -> dict[str, Any]:
     """Move shapes that were drawn at this ``rotate`` and ``crop`` into the source's picture, and cut off the rest."""
 
     def moved(x: float, y: float) -> complex:

@@ -135,7 +135,7 @@ _ARE_ZONES = _Shapes(3, CORNERS_MAX, f"a zone has 3 to {CORNERS_MAX} different c
 
 
 @dataclass(frozen=True, slots=True)
-class SourcePart(NamesPath):
+class SourceSection(NamesPath):
     """A camera, video file, directory or sensor that streams may read."""
 
     url: Annotated[str, LengthLimit(2048), _source_url] = setting(
@@ -273,7 +273,7 @@ class SourcePart(NamesPath):
 
 
 @dataclass(frozen=True, slots=True)
-class SinkPart:
+class SinkSection:
     """An MQTT topic or a webhook that gets the events of streams."""
 
     url: Annotated[str, LengthLimit(2048), _sink_url] = setting(
@@ -334,7 +334,7 @@ SINKS = NamedTables(SINKS_MAX, example="shop", is_live=True, stricter=is_withdra
 
 
 def problems_of_sinks_and_sources(
-    sinks: Mapping[str, SinkPart], sources: Mapping[str, SourcePart]
+    sinks: Mapping[str, SinkSection], sources: Mapping[str, SourceSection]
 ) -> Iterator[Problem]:
     """Yield the keys that do not fit together."""
     yield from problems_of_endpoints("sources", sources)
@@ -342,7 +342,7 @@ def problems_of_sinks_and_sources(
     yield from problems_of_brokers(sources, sinks)
 
 
-def problems_of_endpoints(section: str, parts: Mapping[str, SourcePart | SinkPart]) -> Iterator[Problem]:
+def problems_of_endpoints(section: str, parts: Mapping[str, SourceSection | SinkSection]) -> Iterator[Problem]:
     """Yield the keys of sources or sinks that do not fit together."""
     for name, part in parts.items():
         if bool(part.url) == bool(part.url_file):
@@ -352,7 +352,7 @@ def problems_of_endpoints(section: str, parts: Mapping[str, SourcePart | SinkPar
                 yield Problem((section, name, key), f"{section}.{name}.{key} needs {needed} as well")
 
 
-def problems_of_brokers(sources: Mapping[str, SourcePart], sinks: Mapping[str, SinkPart]) -> Iterator[Problem]:
+def problems_of_brokers(sources: Mapping[str, SourceSection], sinks: Mapping[str, SinkSection]) -> Iterator[Problem]:
     """Yield the keys for brokers that would have no effect, and client ids that would disconnect each other."""
     owners: dict[object, str] = {}
     for section, parts, own_key in (("sources", sources, "certificate_file"), ("sinks", sinks, "status_topic")):

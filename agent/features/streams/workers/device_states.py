@@ -14,7 +14,7 @@ from agent.features.streams.logic.device_history import CURVES_MAX
 from agent.features.streams.logic.device_watch import DeviceWatch
 from agent.features.streams.logic.liveness import NAME_CHARS_MAX
 from agent.features.streams.logic.stream_messages import DeviceCounts
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers.sinks.delivery import Delivery
 from agent.features.streams.workers.stream_run import StreamRun
 from agent.foundation.errors import StoreFault
@@ -41,7 +41,7 @@ class DeviceStates:
         self._troubled: list[object] = []
         self._revision = 0
 
-    def configure(self, stream: Stream, part: SourcePart, normal: tuple[str, ...]) -> None:
+    def configure(self, stream: Stream, part: SourceSection, normal: tuple[str, ...]) -> None:
         """Apply changes. The memory begins anew with another residency or another kind of answers."""
         self._rule = AlarmRule(normal, stream.classes)
         self._residency = part.residency

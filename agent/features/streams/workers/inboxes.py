@@ -110,12 +110,12 @@ class Inboxes:
         return self._intakes[source], stream
 
     def end_session(self, login: dict[str, str]) -> None:
-        """See ``Keeper.end_session``."""
+        """See ``InboxPersistence.end_session``."""
         self._ended.append(login)
         self._must_rewrite = True
 
     async def save(self, *, is_durable: bool = False) -> None:
-        """See ``Keeper.save``."""
+        """See ``InboxPersistence.save``."""
         self._must_sync |= is_durable  # an earlier call may yet take these changes
         await asyncio.shield(self._save())  # once taken, they must be written or marked as missing
 

@@ -14,11 +14,11 @@ from agent.config.settings import SiteSettings
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.features.streams.daemon.snapshot_files import is_kept, snapshot_path, write_snapshot
-from agent.features.streams.logic.answers import FoundObject, Picture
+from agent.features.streams.logic.answers import FoundObject, LatestFrame
 from agent.features.streams.logic.events import Event
 from agent.features.streams.logic.liveness import NAME_CHARS_MAX
 from agent.features.streams.logic.previews import SMALL, PreviewSize, preview
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers.sinks.delivery import Delivery
 from agent.features.streams.workers.sources.source import Frame
 from agent.logic.serving.model_answers import SCORE_MIN, Result, scaled
@@ -37,12 +37,12 @@ _TEXTS: Final = ("class", "answer", "device", "topic")
 _log = logging.getLogger("atoll.streams")
 
 
-def is_notable(event: Mapping[str, Any], source: SourcePart) -> bool:
+def is_notable(event: Mapping[str, Any], source: SourceSection) -> bool:
     """Where there are lines or zones, those who only pass through the picture are neither listed nor photographed."""
     return "track" not in event or "line" in event or "zone" in event or not (source.lines or source.zones)
 
 
-class Pictures:
+class LiveView:
     """Serves all runs of the worker, which keeps ``settings`` up to date."""
 
     def __init__(self, settings: SiteSettings, delivery: Delivery) -> None:
@@ -57,7 +57,7 @@ class Pictures:
             path
             for event in events
             if (path := snapshot_path(settings, event | {"stream": stream}))
-            and is_notable(event, settings.get_tables(SourcePart)[event["source"]])
+            and is_notable(event, settings.get_tables(SourceSection)[event["source"]])
             and event["at"] == round(frame.happened_at, 3)  # the end of a track is dated back to an earlier frame
         }
         if not paths:
@@ -102,7 +102,7 @@ class Pictures:
         return path if path and is_kept(self.settings, path, wall_s()) else None
 
     async def _events(self, stream: str, source: str, before: int | None, count: int, device: str = "") -> list[Event]:
-        if (part := self.settings.get_tables(SourcePart).get(source)) is None:
+        if (part := self.settings.get_tables(SourceSection).get(source)) is None:
             return []
 
         def is_wanted(body: bytes) -> bool:
@@ -115,7 +115,9 @@ class Pictures:
         return [*map(orjson.loads, await self._delivery.latest(stream, part.residency, before, is_wanted, count))]
 
 
-async def current_picture(newest: Frame, analysed: tuple[Frame, Result, Stream] | None, size: PreviewSize) -> Picture:
+async def current_picture(
+    newest: Frame, analysed: tuple[Frame, Result, Stream] | None, size: PreviewSize
+) -> LatestFrame:
     """Return the frame that was analysed last, its time, and its boxes in shares of the picture."""
     frame = newest
     boxes = []
@@ -126,7 +128,7 @@ async def current_picture(newest: Frame, analysed: tuple[Frame, Result, Stream] 
             box = [round(side, 3) for side in scaled(found.box, 1 / width, 1 / height)]
             boxes.append(FoundObject(class_=found.label[:TEXT_CHARS_MAX], box=box))
     jpeg = await asyncio.to_thread(_encoded, frame, size)
-    return Picture(jpeg=b64encode(jpeg).decode(), at=frame.happened_at, boxes=boxes)
+    return LatestFrame(jpeg=b64encode(jpeg).decode(), at=frame.happened_at, boxes=boxes)
 
 
 def _encoded(frame: Frame, size: PreviewSize) -> bytes:

@@ -84,7 +84,7 @@ class RunChecks:
         """``black`` or ``frozen``, if a camera that should count has long been so."""
 
     def require_fit(self, stream: Stream, signature: Signature) -> None:
-        """Check each new version of the stream or the model; raises ``Misfit``."""
+        """Check each new version of the stream or the model; raises ``ModelMismatch``."""
         if self._checked != (stream, signature):
             self._warning = check_fit(stream, signature)
             self._checked = (stream, signature)

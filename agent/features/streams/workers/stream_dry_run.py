@@ -14,7 +14,7 @@ import orjson
 from agent.drivers.processes.blocking_channel import exit_with_parent
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.system.clock import monotonic_s
-from agent.features.streams.logic.answers import StreamTrial
+from agent.features.streams.logic.answers import StreamDryRun
 from agent.features.streams.logic.events import event_machine
 from agent.features.streams.logic.model_fit import check_fit
 from agent.features.streams.logic.model_requests import frame_request
@@ -27,7 +27,7 @@ from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 
 
-async def _try(order: dict[str, Any], stack: ExitStack) -> StreamTrial:
+async def _try(order: dict[str, Any], stack: ExitStack) -> StreamDryRun:
     from agent.features.streams.workers.annotated_video import AnnotatedVideo  # noqa: PLC0415 - ``main`` names what is missing
 
     stream, caller = Stream(**order["stream"]), Caller("stream-try", "low", tuple(order["residency"]))
@@ -64,7 +64,7 @@ async def _try(order: dict[str, Any], stack: ExitStack) -> StreamTrial:
             sys.stderr.write(f"\r{frame.at:.0f} s of video, {counts.total()} events")
     if not analysed:
         raise UsageError("the video has no frame that decodes")
-    return StreamTrial(
+    return StreamDryRun(
         model=f"{signature.name}:{signature.version}",
         model_ms=round(1000 * model_s / analysed, 1),
         analysed=analysed,

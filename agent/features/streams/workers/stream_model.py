@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.drivers.processes.gateway_client import Answer, GatewayClient
-from agent.features.streams.logic.image_size import Fit
+from agent.features.streams.logic.image_size import SizeRequirement
 from agent.features.streams.logic.model_requests import ModelRequest, frame_fit
 from agent.features.streams.logic.zone_crops import zone_request
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused
@@ -30,7 +30,7 @@ class StreamModel:
     def __init__(self, client: GatewayClient, name: str, field: str = "") -> None:
         self._client, self.name, self.field = client, name, field
         self._signature: Signature | None = None
-        self.fit = Fit()
+        self.fit = SizeRequirement()
         """What the latest version needs of a frame."""
 
     async def signature(self, caller: Caller) -> Signature:

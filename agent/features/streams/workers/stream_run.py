@@ -19,18 +19,18 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.extras import site_advice
 from agent.features.streams.logic.device_watch import DeviceWatch
 from agent.features.streams.logic.events import Changes, Event, EventMachine, Tracks, event_machine
-from agent.features.streams.logic.image_size import Fit
+from agent.features.streams.logic.image_size import SizeRequirement
 from agent.features.streams.logic.late_answers import QUIET_S
 from agent.features.streams.logic.liveness import NAME_CHARS_MAX, Devices
-from agent.features.streams.logic.model_fit import Misfit
+from agent.features.streams.logic.model_fit import ModelMismatch
 from agent.features.streams.logic.model_requests import ModelRequest, frame_request
 from agent.features.streams.logic.repeated_stays import RepeatedStays
 from agent.features.streams.logic.source_spec import LOOK_EVERY_S, SourceSpec, finished_files_name
 from agent.features.streams.logic.stream_messages import RunState, RunStatus, StreamProblem
-from agent.features.streams.logic.video_boundaries import Look, Seams
+from agent.features.streams.logic.video_boundaries import AnalysedFrame, VideoBoundaries
 from agent.features.streams.logic.window_requests import window_request
-from agent.features.streams.settings.sections import SourcePart
-from agent.features.streams.workers.live_view import Pictures
+from agent.features.streams.settings.sections import SourceSection
+from agent.features.streams.workers.live_view import LiveView
 from agent.features.streams.workers.run_checks import RunChecks, input_problems, status_for_receivers
 from agent.features.streams.workers.sensor_windows import ERROR_CHARS_MAX, SEE_LIST, SensorWindows
 from agent.features.streams.workers.sinks.delivery import Delivery
@@ -63,7 +63,7 @@ RECENT_MAX: Final = 50
 
 def source_spec(stream: str, source: str, settings: SiteSettings) -> SourceSpec:
     """Return how a stream connects to its source. Any other change applies without a new connection."""
-    part = settings.get_tables(SourcePart)[source]
+    part = settings.get_tables(SourceSection)[source]
     if part.url.startswith("/") and not part.time_zone:  # a shop's recorder shows the shop's time
         part = replace(part, time_zone=settings.maintenance.time_zone or "")
     state_file = settings.streams_dir / finished_files_name(stream, source, part.url)
@@ -74,13 +74,13 @@ class StreamRun:
     """One stream on one source. It is paused until ``configure``."""
 
     def __init__(
-        self, stream: Stream, part: SourcePart, spec: SourceSpec, client: GatewayClient, delivery: Delivery
+        self, stream: Stream, part: SourceSection, spec: SourceSpec, client: GatewayClient, delivery: Delivery
     ) -> None:
         self._stream, self._part, self.spec, self._client, self._delivery = stream, part, spec, client, delivery
         self.source: Source | None = None
         self.analysed: tuple[Frame, Result, Stream] | None = None
         """The last frame that the model has answered, for the web UI."""
-        self.pictures: Pictures | None = None
+        self.pictures: LiveView | None = None
         self.totals: TotalsWriter | None = None
         self.intake_of: IntakeOf | None = None
         self.person_fields: tuple[str, ...] = ()
@@ -89,7 +89,7 @@ class StreamRun:
         self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
         self.watch = DeviceWatch(stream)
         self._still_before = 0
-        self._checks, self._seams, self._stays = RunChecks(), Seams(), RepeatedStays()
+        self._checks, self._seams, self._stays = RunChecks(), VideoBoundaries(), RepeatedStays()
         self._tracks_seen_at: dict[int, float] = {}
         self._model = StreamModel(client, stream.model, stream.answer_field)
         self._machine, self._sensors = _machine(stream, part), SensorWindows(stream, spec)
@@ -104,14 +104,14 @@ class StreamRun:
         self._has_boxes = False
         self._problem: StreamProblem | None = None
 
-    def configure(self, stream: Stream, part: SourcePart, rate_share: float) -> None:
+    def configure(self, stream: Stream, part: SourceSection, rate_share: float) -> None:
         """Apply changes. Tracks and windows go on unless their own terms have changed."""
         if isinstance(self._machine, Tracks) and _event_terms(stream, part) == _event_terms(self._stream, part):
             self._machine.redraw(part.lines, part.zones, part.inside, part.stay_s_max)
         elif _event_terms(stream, part) != _event_terms(self._stream, self._part):
             self._machine, self._stays = _machine(stream, part), RepeatedStays()
         if _event_terms(stream, part) != _event_terms(self._stream, self._part):
-            self._seams = Seams()
+            self._seams = VideoBoundaries()
         if any(getattr(stream, key) != getattr(self._stream, key) for key in ("window", "every", "fields")):
             self._sensors = SensorWindows(stream, self.spec)
         if self.source and stream.fields != self._stream.fields:
@@ -302,7 +302,7 @@ class StreamRun:
                 await self._analyse(item, request_for)
             except Exception as error:  # noqa: BLE001 - no input or answer may stop the other streams
                 # Any reading may be wrong. Pictures are all alike, so only the model itself can reject one.
-                lasting = (*UNAVAILABLE, Misfit) if isinstance(item, Reading) else (AtollError, ImportError)
+                lasting = (*UNAVAILABLE, ModelMismatch) if isinstance(item, Reading) else (AtollError, ImportError)
                 if isinstance(error, InputRejected) or not isinstance(error, lasting):
                     if self._is_retried(item):  # it has been counted and reported
                         self._restore_rejection(item, error)
@@ -416,7 +416,9 @@ class StreamRun:
             if await self._add_to_totals(item, events):
                 about["repeated"] = True
             if item.recording and item.recording.duration_s and isinstance(self._machine, Tracks):
-                look = Look(item.happened_at, Result(result.detections), size, events, self._machine.occupied_zones())
+                look = AnalysedFrame(
+                    item.happened_at, Result(result.detections), size, events, self._machine.occupied_zones()
+                )
                 self._seams.add(item.recording, look, item.at, is_repeated=item.is_repeated or "repeated" in about)
                 events = self._stays.new_events(events, self._machine.tracker.tracks, item.recording, item.happened_at)
             events = [] if item.is_repeated else events
@@ -515,11 +517,11 @@ class StreamRun:
             self.source.is_gated = self._stream.motion and self._machine.is_settled
             self.source.fit = None if self.source.is_queued else self._fit()
 
-    def _fit(self) -> Fit:
+    def _fit(self) -> SizeRequirement:
         """Return the size of the next frames. Samples, answers in pixels and a classifier's zones need all of them."""
         fit = self._model.fit
         shows_size = fit.mode != "stretch" and (self.is_collected or self._stream.answer_field)
-        return Fit() if shows_size or (self._part.zones and not self._has_boxes) else fit
+        return SizeRequirement() if shows_size or (self._part.zones and not self._has_boxes) else fit
 
     def _caller(self, item: Frame | Reading | None = None) -> Caller:
         caller = Caller(
@@ -565,10 +567,10 @@ class StreamRun:
         )
 
 
-def _event_terms(stream: Stream, part: SourcePart) -> dict[str, Any]:
+def _event_terms(stream: Stream, part: SourceSection) -> dict[str, Any]:
     shapes = {"lines": part.lines, "zones": part.zones, "inside": part.inside, "stay_s_max": part.stay_s_max}
     return {"events": stream.events, "classes": stream.classes, "score_min": stream.score_min, **shapes}
 
 
-def _machine(stream: Stream, part: SourcePart) -> EventMachine:
+def _machine(stream: Stream, part: SourceSection) -> EventMachine:
     return event_machine(**_event_terms(stream, part))

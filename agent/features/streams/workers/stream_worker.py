@@ -37,11 +37,11 @@ from agent.features.streams.logic.stream_messages import (
     StreamReport,
     StreamWorkerSettings,
 )
-from agent.features.streams.settings.sections import SinkPart, SourcePart
+from agent.features.streams.settings.sections import SinkSection, SourceSection
 from agent.features.streams.workers.device_states import DeviceStates
 from agent.features.streams.workers.inboxes import Condition, Inboxes, Readers
 from agent.features.streams.workers.known_devices import KnownDevices
-from agent.features.streams.workers.live_view import Pictures, current_picture
+from agent.features.streams.workers.live_view import LiveView, current_picture
 from agent.features.streams.workers.sinks.delivery import Delivery
 from agent.features.streams.workers.stream_run import StreamRun, source_spec
 from agent.features.streams.workers.totals_writer import TotalsWriter
@@ -66,7 +66,7 @@ class StreamWorker:
         self._channel = channel
         self._client, self._proxy = GatewayClient(settings.calls_socket), proxy_of(settings.network)
         self._delivery = Delivery(settings.streams_dir, site, self._audit, settings.storage.outbox_mib << 20)
-        self._pictures = Pictures(settings, self._delivery)
+        self._pictures = LiveView(settings, self._delivery)
         self._totals = TotalsWriter(settings.totals_path)
         self._devices = KnownDevices(settings.devices_path)
         self._inboxes = Inboxes(settings.inbox_path)
@@ -124,7 +124,7 @@ class StreamWorker:
 
     def _configure(self, wanted: StreamWorkerSettings) -> None:
         settings = self._pictures.settings = _site_settings(wanted)
-        self._delivery.configure(settings.get_tables(SinkPart), self._proxy, has_streams=bool(wanted.runs))
+        self._delivery.configure(settings.get_tables(SinkSection), self._proxy, has_streams=bool(wanted.runs))
         self._delivery.limit(settings.storage.outbox_mib << 20)
         specs = {(stream.name, source): source_spec(stream.name, source, settings) for stream, source in wanted.runs}
         devices = self._devices.follow(specs.values())
@@ -135,11 +135,11 @@ class StreamWorker:
         readers: dict[str, Readers] = {}
         for stream, source in wanted.runs:
             windows = {other.name: other.window for other, name in wanted.runs if name == source}
-            residency = settings.get_tables(SourcePart)[source].residency
+            residency = settings.get_tables(SourceSection)[source].residency
             readers[source] = Readers(specs[stream.name, source], residency, windows, devices[source])
         self._inboxes.follow(readers, wanted.restored_s)
         for (stream, source), normal in zip(wanted.runs, wanted.normal_answers, strict=True):
-            key, part = (stream.name, source), settings.get_tables(SourcePart)[source]
+            key, part = (stream.name, source), settings.get_tables(SourceSection)[source]
             self._delivery.adopt(stream.name, stream.sink, part.residency)  # the plan has allowed this label there
             if key not in self._runs:
                 run = StreamRun(stream, part, specs[key], self._client, self._delivery)

@@ -127,7 +127,7 @@ class SiteTotal(SiteSums, RequestSums):
     """The same with the requests of its applications."""
 
 
-class CurveFigures(JsonObject):
+class CurveMetrics(JsonObject):
     """The curves of some sites together."""
 
     first_at: int
@@ -158,7 +158,7 @@ class HistorySites(JsonObject):
     unanswered: list[Unanswered]
 
 
-class FleetHistory(CurveFigures, HistorySites):
+class FleetHistory(CurveMetrics, HistorySites):
     """``GET /data/history``."""
 
 

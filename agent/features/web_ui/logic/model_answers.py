@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from agent.features.web_ui.logic.answers import Drafts
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
-from agent.wire.answers.models import ListedVersion, ModelAtSite, RequestFigures
+from agent.wire.answers.models import ListedVersion, ModelAtSite, RequestMetrics
 from agent.wire.answers.rollouts import ModelRollout
 from agent.wire.answers.waves import ShortenedWaves
 
@@ -83,17 +83,17 @@ class FleetRequests(JsonObject):
     unanswered: list[Unanswered]
 
 
-class SiteWithFigures(ModelAtSite):
+class SiteWithMetrics(ModelAtSite):
     """A version at one site, with its recent requests."""
 
-    figures: RequestFigures | None
+    figures: RequestMetrics | None
     is_silent: bool
 
 
 class ShownVersion(ListedVersion):
     """A version with the listed sites."""
 
-    sites: Sequence[SiteWithFigures]
+    sites: Sequence[SiteWithMetrics]
     states: Mapping[str, int]
     """The number of all its sites in each state."""
 

@@ -100,7 +100,6 @@ from agent.logic.federation.state.job_register import Committed, Outcome
 from agent.logic.federation.state.job_register_transitions import (
     NO_FINDINGS,
     UNPUBLISHED,
-    Above,
     Change,
     Contributions,
     Evaluation,
@@ -109,6 +108,7 @@ from agent.logic.federation.state.job_register_transitions import (
     LeftOut,
     Metrics,
     ModelCheck,
+    ParentRound,
     adopt_above,
     begin_cycle,
     better,
@@ -510,7 +510,7 @@ class Aggregator:
                 self._outbox.emit(FetchBlob(above.parameters, whole.news.sources))
                 self._later("adopt", now + FETCH_TIMEOUT_S)
                 return
-            taken = Above(above.recoveries, above.round, above.parameters, value.round)
+            taken = ParentRound(above.recoveries, above.round, above.parameters, value.round)
             change = adopt_above(taken, self.epoch, self._outbox.operation())
             self._blob_pins.promise(above.parameters)
             self._secure((above.parameters,), change, now)

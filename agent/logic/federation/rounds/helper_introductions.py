@@ -1,8 +1,8 @@
 """Tells the sites of a round which other sites help to average their updates.
 
-A site gives its update only to the aggregator, and to the sites that the aggregator names in ``LetFetch``. A helper is
-therefore asked only when these calls have ended, with whatever result: an update that it cannot fetch is missing as any
-other.
+A site gives its update only to the aggregator, and to the sites that the aggregator names in ``AllowFetch``. A helper
+is therefore asked only when these calls have ended, with whatever result: an update that it cannot fetch is missing as
+any other.
 """
 
 from collections import Counter
@@ -13,7 +13,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.federation.rounds.update_weighting import CountedUpdate
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import Label
-from agent.wire.mesh_calls import LetFetch, Reply
+from agent.wire.mesh_calls import AllowFetch, Reply
 
 LET_FETCH_TIMEOUT_S = 5.0
 
@@ -42,7 +42,7 @@ class HelperIntroductions:
                 self._outbox.emit(*(Label(blob, self._job.residency, readers=new) for blob in blobs))
             elif update.site in alive:
                 self._calls[update.site] += 1
-                message, ended = LetFetch(self._job.id, new), partial(self._ended, update.site)
+                message, ended = AllowFetch(self._job.id, new), partial(self._ended, update.site)
                 self._outbox.ask(update.site, message, LET_FETCH_TIMEOUT_S, ended)
 
     def when_told(self, counted: Sequence[CountedUpdate], then: Callable[[float], None], now: float) -> None:

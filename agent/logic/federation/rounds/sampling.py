@@ -37,7 +37,7 @@ def sum_order(job: Job, round_: int, sites: Iterable[SiteId]) -> list[SiteId]:
     return sorted(sites, key=lambda site: sha256(number + site).digest())
 
 
-class Seats:
+class RoundSample:
     """The seats of one round."""
 
     def __init__(self, job: Job, round_: int) -> None:

@@ -21,7 +21,7 @@ from agent.foundation.link_limits import TRANSFER_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.data_comparison import DataComparison
 from agent.logic.federation.rounds.deadline import ASKED_MAX, SitePaces, TrainingProgress, patience_s
-from agent.logic.federation.rounds.sampling import Seats
+from agent.logic.federation.rounds.sampling import RoundSample
 from agent.logic.federation.rounds.sharded_averaging import UPDATES_AT_ONE_SITE
 from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.rounds.update_weighting import CountedUpdate, late_by
@@ -155,14 +155,14 @@ class Cohort:
         self._declined: dict[SiteId, CohortMember] = {}
         """Answers of the sites that take no part, from all rounds of this aggregator."""
         self._invited: list[SiteId] = []
-        self._seats: Seats | None = None
+        self._seats: RoundSample | None = None
         """None unless the job samples its sites."""
         self._spare: dict[SiteId, Offer] = {}
         """Updates of sites without a seat, which an earlier aggregator has invited or which run an older version."""
 
     def open(self, now: float, round_: int = 0) -> None:
         """A round begins."""
-        self._seats = Seats(self._job, round_) if self._job.sites_per_round else None
+        self._seats = RoundSample(self._job, round_) if self._job.sites_per_round else None
         self._spare, self._invited = {}, []
         self.entries, self._arrived_s, self.opened_at = {}, [], now
         self._comparison, self.pool = DataComparison(), CountsPool()

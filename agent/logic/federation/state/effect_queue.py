@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol
 
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.signer_interface import Signer
-from agent.logic.election.committee_selection import Seat
+from agent.logic.election.committee_selection import CommitteeCandidate
 from agent.logic.federation.state.events import Ask, JobEffect, Metrics
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import Call, Reply
@@ -85,7 +85,7 @@ class JobContext(Signer, Protocol):
         ...
 
     def is_older(self, site: SiteId) -> bool:
-        """Whether the site's release neither reads protected jobs nor sends ``LetFetch``."""
+        """Whether the site's release neither reads protected jobs nor sends ``AllowFetch``."""
         ...
 
     def region(self, site: SiteId) -> str:
@@ -100,7 +100,7 @@ class JobContext(Signer, Protocol):
         """Whether the trust log has revoked or retired the site: it never comes back."""
         ...
 
-    def seats(self) -> list[Seat]:
+    def seats(self) -> list[CommitteeCandidate]:
         """All known sites that are not gone, alive or not, including this site."""
         ...
 
@@ -163,7 +163,7 @@ class BlobListener(Protocol):
         ...
 
 
-def seats_of(job: Job, context: JobContext) -> list[Seat]:
+def seats_of(job: Job, context: JobContext) -> list[CommitteeCandidate]:
     """The known sites that may hold the job, alive or not."""
     return [seat for seat in context.seats() if context.may_hold(job, seat.site)]
 

@@ -47,7 +47,7 @@ from agent.logic.federation.state.job_register_transitions import (
 from agent.wire import mesh_calls
 from agent.wire.catalog_documents import Job
 
-Report = CommitteeRoster | mesh_calls.Buried | JobValue
+Report = CommitteeRoster | mesh_calls.JobTombstone | JobValue
 """A report of another site: who holds the register, how the job has ended, or what the register holds."""
 RegisterRow = Mapping[str, Scalar]
 SIGHTINGS_OF_MEMBER = 2
@@ -100,7 +100,7 @@ class Register:
         rng: Random,
         row: RegisterRow | None,
         barred_because: str = "",
-        buried: Callable[[mesh_calls.Buried, float], None] = lambda _told, _now: None,
+        buried: Callable[[mesh_calls.JobTombstone, float], None] = lambda _told, _now: None,
         reported: Callable[[JobValue, float], None] = lambda _value, _now: None,
     ) -> None:
         """``row``: this site's durable acceptor state, None if it never voted for the job.
@@ -480,7 +480,7 @@ class Register:
         elif isinstance(reply, mesh_calls.ReadReply) and reply.members:
             roster = CommitteeRoster(reply.generation, reply.members, reply.others)
             self.hear(site, roster, now, is_answer=is_answer)
-        elif isinstance(reply, mesh_calls.Buried) and reply.job == self._job.id:
+        elif isinstance(reply, mesh_calls.JobTombstone) and reply.job == self._job.id:
             self.hear(site, reply, now, is_answer=is_answer)
 
     def _as_written(self, reported: JobValue, reply: mesh_calls.ReadReply) -> JobValue:
@@ -526,7 +526,7 @@ class Register:
             self._heard.clear()
             if isinstance(report, CommitteeRoster):
                 self.learn(report)
-            elif isinstance(report, mesh_calls.Buried):
+            elif isinstance(report, mesh_calls.JobTombstone):
                 self._buried(report, now)
             else:
                 self.learn(report.roster if is_trusted else None)
@@ -536,7 +536,7 @@ class Register:
 
     def _replied(self, number: int, site: SiteId, reply: mesh_calls.Reply | None, now: float) -> None:
         self._take_report(site, reply, now)
-        if isinstance(reply, mesh_calls.Buried):
+        if isinstance(reply, mesh_calls.JobTombstone):
             reply = None
         if (conversation := self._conversations.get(number)) is not None:
             self._perform(number, conversation[0].step(Replied(site, reply), now), now)

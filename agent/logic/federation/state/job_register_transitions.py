@@ -58,7 +58,7 @@ SAME_ROWS = 0.02
 """Hold-outs that differ by at most this share count as the same: in a large fleet some site is always missing."""
 
 
-class Above(Struct):
+class ParentRound(Struct):
     """In the register of a region: which parameters of the whole job its rounds started from."""
 
     recoveries: Counter
@@ -243,7 +243,7 @@ class JobValue(Struct):
     """How often the register was recovered after the loss of a majority."""
     carried: BlobDigest | None = omitted(None)
     """State of the outer optimizer for the next round; None before the first, after the last, or without one."""
-    above: Above | None = omitted(None)
+    above: ParentRound | None = omitted(None)
     """In a region's register only; None until the region has adopted parameters of the whole job."""
     best: Evaluation | None = omitted(None)
     """The best of all committed parameters that were evaluated, by the metric that ``Job.best`` names."""
@@ -582,7 +582,7 @@ def _rank(one: Evaluation, best_by: str) -> tuple[float, ...] | None:
     return known.get("accuracy", -1.0), -min(loss, float_info.max)  # a register holds no infinity
 
 
-def adopt_above(above: Above, epoch: int, operation: bytes) -> Change:
+def adopt_above(above: ParentRound, epoch: int, operation: bytes) -> Change:
     """Have a region's next round start from parameters of the whole job."""
 
     def apply(now: JobValue) -> JobValue | str:

@@ -2,8 +2,8 @@
 
 Theory of operation. A region is a job within the job: it has its own id, register, committee, aggregator and rounds,
 run by the same machines as the whole job. Two things differ. Its rounds start from parameters of the whole job,
-which its aggregator adopts into its register (``job_register_transitions.Above``). And what its rounds have made since
-then is offered to the whole job as one update, by the site that aggregates the region: its *delegate*.
+which its aggregator adopts into its register (``job_register_transitions.ParentRound``). And what its rounds have made
+since then is offered to the whole job as one update, by the site that aggregates the region: its *delegate*.
 
 So no link carries more than one update for each region, and only the committee and the delegates read the register
 of the whole job.
@@ -11,7 +11,7 @@ of the whole job.
 If the job allows it, a region that is cut off goes on alone from its own results, and is counted late when it is
 back (``update_weighting``). An update is counted once, because each names the region's rounds that it is made from:
 (after, until]. Before a region goes on alone, its register notes the parameters that the whole job may have counted
-(``Above.told``); the region offers nothing until it knows whether that is so.
+(``ParentRound.told``); the region offers nothing until it knows whether that is so.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -20,7 +20,7 @@ from hashlib import sha256
 
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, JobId, SiteId
-from agent.logic.election.committee_selection import Seat
+from agent.logic.election.committee_selection import CommitteeCandidate
 from agent.logic.federation.state.effect_queue import JobContext, LivingSites
 from agent.logic.federation.state.events import Metrics
 from agent.logic.federation.state.job_register_transitions import Contribution, Contributions
@@ -155,7 +155,7 @@ class RegionContext:
         """See ``JobContext``."""
         return self._around.region(site)
 
-    def seats(self) -> list[Seat]:
+    def seats(self) -> list[CommitteeCandidate]:
         """The known sites of the region."""
         return [seat for seat in self._around.seats() if self._is_within(seat.site)]
 

@@ -33,7 +33,7 @@ class OwnVector(Struct):
     weight: Counter
 
 
-class Pledge(Struct):
+class JoinedCohort(Struct):
     """The last cohort that this site has joined."""
 
     round: Counter
@@ -62,7 +62,7 @@ class SumMemory(Struct):
     """What a site must not forget."""
 
     vector: OwnVector | None = None
-    pledge: Pledge | None = None
+    pledge: JoinedCohort | None = None
     used: Annotated[tuple[UsedBase, ...], AtMost(BASES_MAX)] = omitted(())
 
 

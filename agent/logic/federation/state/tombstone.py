@@ -20,7 +20,7 @@ from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import ID_BYTES, Digest, JobId, SiteId
 from agent.logic.federation.state.job_register_transitions import ENDED, JobValue
-from agent.wire.mesh_calls import Buried, End
+from agent.wire.mesh_calls import End, JobTombstone
 
 TABLE: Final = "tombstones"
 KEY_BYTES: Final = 16
@@ -40,9 +40,9 @@ class Tombstone(Struct):
     model_bytes: int
     """Size of the exported model; 0 if ``result`` is not one."""
 
-    def reply(self, job: str) -> Buried:
+    def reply(self, job: str) -> JobTombstone:
         """The reply to calls about the job."""
-        return Buried(job, self.end, self.round, self.result, self.model_bytes)
+        return JobTombstone(job, self.end, self.round, self.result, self.model_bytes)
 
     def row(self, job: JobId) -> Mapping[str, Scalar]:
         """The database row; key and content together have at most ``BYTES_MAX`` bytes."""
@@ -68,7 +68,7 @@ def of(value: JobValue | None, *, is_cancelled: bool) -> Tombstone:
     return Tombstone(end, value.round, value.exported or value.parameters, size)
 
 
-def ended(buried: Buried, known: JobValue | None, job: JobId, me: SiteId, *, has_history: bool) -> JobValue:
+def ended(buried: JobTombstone, known: JobValue | None, job: JobId, me: SiteId, *, has_history: bool) -> JobValue:
     """The value of a job that finished or failed, as far as a tombstone tells.
 
     Args:

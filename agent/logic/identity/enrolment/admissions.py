@@ -28,7 +28,7 @@ COLLECT_S = 7 * 86_400.0
 AUTOMATIC_DIGITS = 8
 
 
-class Terms(Struct):
+class AdmissionTerms(Struct):
     """What a machine becomes if it is admitted."""
 
     key: bytes
@@ -162,7 +162,7 @@ class Admissions:
         is_replaced = any(admission.replaces and admission.at_s > found.at_s for admission in recent)
         return found if found in recent and not is_replaced else None
 
-    def require_room(self, terms: Terms, site: SiteId) -> None:
+    def require_room(self, terms: AdmissionTerms, site: SiteId) -> None:
         """Check the key's limit.
 
         Raises:
@@ -180,7 +180,7 @@ class Admissions:
             raise Refused(f"{ADMISSIONS_MAX} machines were enrolled", mend="use join tokens")
 
     def check(
-        self, wanted: Admission, terms: Terms, holders: Collection[SiteId], under_way: Sequence[Admission] = ()
+        self, wanted: Admission, terms: AdmissionTerms, holders: Collection[SiteId], under_way: Sequence[Admission] = ()
     ) -> None:
         """Check that a machine may be admitted.
 

@@ -20,7 +20,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.identity.certificates import is_signed_with, site_id
 from agent.logic.identity.join_tokens import Host, JoinReply, compacted, decode_checked, encode_checked
-from agent.wire.membership_records import Identifier, Passport, Port, Signature, Site
+from agent.wire.membership_records import CertificateChain, Identifier, Port, Signature, Site
 from agent.wire.messagepack_codec import AtMost, Range, pack
 
 PREFIX = "atollkey1."
@@ -78,7 +78,7 @@ class EnrolRequest(Struct):
     machine: MachineDescription
     key: Identifier
     """Raw Ed25519 public key that made ``proof``: an enrolment key, or that of ``original``."""
-    original: Passport | None
+    original: CertificateChain | None
     """The site of whose disk this machine has a copy."""
     is_probe: bool
     """Only asks whether ``original`` runs; any member answers that."""
@@ -123,7 +123,7 @@ def make_request(
     gossip_private: X25519PrivateKey,
     machine: MachineDescription,
     prover: Ed25519PrivateKey,
-    original: Passport | None = None,
+    original: CertificateChain | None = None,
     *,
     is_probe: bool = False,
 ) -> EnrolRequest:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from agent.foundation.errors import Busy, NotFound
 from agent.foundation.ids import SiteId
-from agent.logic.identity.enrolment.admissions import Terms
+from agent.logic.identity.enrolment.admissions import AdmissionTerms
 from agent.logic.identity.enrolment.requests import AGAIN_S_MAX, EnrolRequest
 
 WAITING_MACHINES_MAX = 1000
@@ -27,7 +27,7 @@ class WaitingMachine:
     """One machine, as of its latest request."""
 
     request: EnrolRequest
-    terms: Terms
+    terms: AdmissionTerms
     address: str
     """From which the request came; the only thing that the machine cannot choose."""
     since_s: float
@@ -63,7 +63,9 @@ class WaitingMachines:
             )
         return found
 
-    def heard(self, site: SiteId, request: EnrolRequest, terms: Terms, address: str, now_s: float) -> WaitingMachine:
+    def heard(
+        self, site: SiteId, request: EnrolRequest, terms: AdmissionTerms, address: str, now_s: float
+    ) -> WaitingMachine:
         """Note a verified request.
 
         The first description and key stay, so that an admin accepts what was on the screen.

@@ -217,7 +217,7 @@ class ModelPlan:
     """False if the requested model keeps hanging, so that its fallback starts together with it."""
 
 
-class Errand(Enum):
+class InternalCallPlan(Enum):
     """A call that the site makes for itself."""
 
     LOOKUP = auto()
@@ -235,7 +235,7 @@ class AttemptLog:
     attempts: list[Attempt] = field(default_factory=list)
     chosen_at: float = 0.0
     """When ``choose`` was last asked."""
-    errand: Errand | None = None
+    errand: InternalCallPlan | None = None
     """Set if the log is not that of an application's request."""
 
 

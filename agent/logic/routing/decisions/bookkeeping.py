@@ -1,10 +1,10 @@
 """Writes a started attempt into the log, and charges it to the budgets. The gateway and the simulator both do so."""
 
 from agent.logic.routing.decisions.attempt_log import Attempt, AttemptLog, Forward, Reason, Start, TryModel
-from agent.logic.routing.decisions.routing_context import Request, Situation
+from agent.logic.routing.decisions.routing_context import Request, RoutingContext
 
 
-def record(request: Request, log: AttemptLog, situation: Situation, step: Start, now: float) -> Attempt:
+def record(request: Request, log: AttemptLog, situation: RoutingContext, step: Start, now: float) -> Attempt:
     """Return the new entry of the log."""
     target, reason, earlier = step.target, step.reason, log.attempts
     attempt = Attempt(target, reason, now)
@@ -22,7 +22,7 @@ def record(request: Request, log: AttemptLog, situation: Situation, step: Start,
     return attempt
 
 
-def _charge(log: AttemptLog, situation: Situation, step: Start, now: float) -> None:
+def _charge(log: AttemptLog, situation: RoutingContext, step: Start, now: float) -> None:
     if step.reason is Reason.RETRY:
         situation.retries.withdraw()
     elif step.reason is Reason.HEDGE:
@@ -35,7 +35,7 @@ def _charge(log: AttemptLog, situation: Situation, step: Start, now: float) -> N
             situation.router.latency.health.note_hedge(running[-1].host, now)
 
 
-def _check_first_choice(silent: TryModel, situation: Situation, now: float) -> None:
+def _check_first_choice(silent: TryModel, situation: RoutingContext, now: float) -> None:
     """A health check of the site that has probably had the request spares further requests the wait."""
     router = situation.router
     for site, _ in router.candidates(silent.routing, {}, now)[:1]:

@@ -23,7 +23,7 @@ from agent.logic.routing.decisions.attempt_log import (
     Wait,
 )
 from agent.logic.routing.decisions.replicas import is_ready
-from agent.logic.routing.decisions.routing_context import HELD_BACK_S_MAX, Request, Situation, extended_deadline
+from agent.logic.routing.decisions.routing_context import HELD_BACK_S_MAX, Request, RoutingContext, extended_deadline
 from agent.logic.routing.decisions.version_rules import LOOK_S, begin_lane, continue_lane, find_stand_in
 from agent.logic.routing.text_length import TOKEN_BYTES, TextOutline
 from agent.logic.serving.error_responses import CALL_LIMITED, KeyReused
@@ -43,7 +43,7 @@ DEADLINE_SHARE_MAX: Final = 0.75
 """The rest of a fixed deadline is kept for the fallback."""
 
 
-def choose_model(request: Request, log: AttemptLog, plan: ModelPlan, situation: Situation, now: float) -> Step:
+def choose_model(request: Request, log: AttemptLog, plan: ModelPlan, situation: RoutingContext, now: float) -> Step:
     """As ``choose``, for a log of model versions."""
     attempts = log.attempts
     if not attempts:
@@ -56,7 +56,7 @@ def choose_model(request: Request, log: AttemptLog, plan: ModelPlan, situation: 
 
 
 def _continue_lanes(
-    request: Request, lanes: list[list[Attempt]], plan: ModelPlan, situation: Situation, now: float
+    request: Request, lanes: list[list[Attempt]], plan: ModelPlan, situation: RoutingContext, now: float
 ) -> Step:
     running, look_at = [], NEVER
     for lane in lanes:
@@ -133,7 +133,7 @@ def _fall_back(
     plan: ModelPlan,
     lanes: list[list[Attempt]],
     running: list[list[Attempt]],
-    situation: Situation,
+    situation: RoutingContext,
     now: float,
     look_at: float,
 ) -> Step:
@@ -156,7 +156,7 @@ def _fall_back(
 
 
 def _can_take_over(
-    request: Request, plan: ModelPlan, lanes: list[list[Attempt]], situation: Situation, now: float
+    request: Request, plan: ModelPlan, lanes: list[list[Attempt]], situation: RoutingContext, now: float
 ) -> bool:
     """A slow answer is overdue only if a model is ready that gives the same kind of answer."""
     ready = [routing.model for routing in plan.fallbacks[len(lanes) - 1 :] if is_ready(situation, routing, now)]
@@ -166,7 +166,7 @@ def _can_take_over(
     return bool(ready)
 
 
-def _is_held_back(attempt: Attempt, situation: Situation, now: float) -> bool:
+def _is_held_back(attempt: Attempt, situation: RoutingContext, now: float) -> bool:
     """Whether the stand-in could still take over a stream that has had no content."""
     model = model_of(attempt)
     if not model.has_stand_in or now >= attempt.started_at + HELD_BACK_S_MAX:

@@ -1,6 +1,6 @@
 """Says when a request that this site could answer should go to another one first."""
 
-from agent.logic.routing.decisions.routing_context import Request, Situation
+from agent.logic.routing.decisions.routing_context import Request, RoutingContext
 from agent.logic.routing.score import Prediction, predict
 from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest
 from agent.logic.routing.site_selection import is_text_better_away
@@ -8,7 +8,7 @@ from agent.logic.serving.run_times import size_class
 
 
 def rank_sites(
-    request: Request, routing: RoutingRequest, situation: Situation, now: float, *, is_retry: bool = False
+    request: Request, routing: RoutingRequest, situation: RoutingContext, now: float, *, is_retry: bool = False
 ) -> list[tuple[Eligibility, Prediction]]:
     """Return the best few other sites that ``routing`` allows, the best first."""
     size = None  # the time of an answer in pieces says nothing about the size of its request
@@ -17,7 +17,7 @@ def rank_sites(
     return situation.router.candidates(routing, situation.under_way, now, size, request.application, is_retry=is_retry)
 
 
-def is_ejected_here(request: Request, situation: Situation, now: float) -> bool:
+def is_ejected_here(request: Request, situation: RoutingContext, now: float) -> bool:
     """Whether the model keeps failing at this site, and works at another."""
     latency, view = situation.router.latency, situation.router.view
     key = request.routing.model.key
@@ -29,7 +29,7 @@ def is_ejected_here(request: Request, situation: Situation, now: float) -> bool:
     return any(not latency.rest_s(site.site, now, key, request.application) for site, _ in others)
 
 
-def is_faster_elsewhere(request: Request, local: Eligibility, situation: Situation, now: float) -> bool:
+def is_faster_elsewhere(request: Request, local: Eligibility, situation: RoutingContext, now: float) -> bool:
     """Whether another site would answer clearly sooner than this one."""
     routing, router = request.routing, situation.router
     key = routing.model.key
@@ -52,7 +52,7 @@ def is_faster_elsewhere(request: Request, local: Eligibility, situation: Situati
     return router.latency.is_better_away(key, home.total_ms, None if best is None else best[1].total_ms)
 
 
-def may_take_extra(site: Eligibility, request: Request, situation: Situation, now: float) -> bool:
+def may_take_extra(site: Eligibility, request: Request, situation: RoutingContext, now: float) -> bool:
     """Whether a site may get a request that would be answered without it."""
     assert site.remote is not None
     latency = situation.router.latency
@@ -61,6 +61,6 @@ def may_take_extra(site: Eligibility, request: Request, situation: Situation, no
     return latency.is_trusted(site.site, now)
 
 
-def _best_other_site(request: Request, situation: Situation, now: float) -> tuple[Eligibility, Prediction] | None:
+def _best_other_site(request: Request, situation: RoutingContext, now: float) -> tuple[Eligibility, Prediction] | None:
     found = rank_sites(request, request.routing, situation, now)
     return found[0] if found and may_take_extra(found[0][0], request, situation, now) else None

@@ -13,7 +13,7 @@ from agent.logic.routing.decisions.attempt_log import (
     Verdict,
     Wait,
 )
-from agent.logic.routing.decisions.routing_context import Request, Situation
+from agent.logic.routing.decisions.routing_context import Request, RoutingContext
 from agent.logic.routing.decisions.site_rules import no_site_error
 
 LOOKUP_SITES_MAX: Final = 3
@@ -22,7 +22,7 @@ CALL_EVERY_S: Final = 0.25
 """Time from one call of code that is being loaded to the next."""
 
 
-def choose_lookup(request: Request, attempts: list[Attempt], situation: Situation, now: float) -> Step:
+def choose_lookup(request: Request, attempts: list[Attempt], situation: RoutingContext, now: float) -> Step:
     """Ask the best site that serves the model for its metadata, and the next one if that cannot be reached."""
     if attempts and attempts[-1].verdict is None:
         return Wait()

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Final
 
 from agent.logic.routing.decisions.attempt_log import Attempt, Forward
-from agent.logic.routing.decisions.routing_context import Request, Situation, may_repeat
+from agent.logic.routing.decisions.routing_context import Request, RoutingContext, may_repeat
 from agent.logic.routing.text_length import TextLength
 from agent.logic.serving.outlier_detection import PATIENCE_S_MIN
 
@@ -12,7 +12,7 @@ PROMPT_FACTOR: Final = 2
 """A model shows no progress while it reads a prompt, so it gets this many times the expected time for that."""
 
 
-def is_suspected(attempt: Attempt, situation: Situation, now: float) -> bool:
+def is_suspected(attempt: Attempt, situation: RoutingContext, now: float) -> bool:
     """Whether membership doubts that the attempt's site is alive, and no recent piece shows that it is."""
     if not isinstance(attempt.target, Forward):
         return False
@@ -22,7 +22,7 @@ def is_suspected(attempt: Attempt, situation: Situation, now: float) -> bool:
     return not attempt.piece_at or now - attempt.piece_at >= PATIENCE_S_MIN
 
 
-def seems_hung(request: Request, attempt: Attempt, situation: Situation, now: float) -> bool:
+def seems_hung(request: Request, attempt: Attempt, situation: RoutingContext, now: float) -> bool:
     """Whether the attempt has been without content for so long that another site should get the request too."""
     health = situation.router.latency.health
     if attempt.health is None or not may_repeat(request):
@@ -39,7 +39,7 @@ def seems_hung(request: Request, attempt: Attempt, situation: Situation, now: fl
     return now - attempt.started_at >= min(allowed_s, (request.deadline - attempt.started_at) / 2)
 
 
-def _reading_s(request: Request, text: TextLength, attempt: Attempt, situation: Situation) -> float:
+def _reading_s(request: Request, text: TextLength, attempt: Attempt, situation: RoutingContext) -> float:
     """Return the time that the attempt's site is expected to take for the prompt."""
     key, prompt = request.routing.model.key, replace(text, answer=0)
     if isinstance(attempt.target, Forward) and attempt.target.site.remote is not None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from agent.foundation.ids import SiteId
-from agent.logic.routing.decisions.routing_context import Situation
+from agent.logic.routing.decisions.routing_context import RoutingContext
 from agent.logic.routing.site_eligibility import HOPS_MAX, RoutingRequest, evaluate_local, is_allowed_in
 from agent.wire.placement_messages import NoHostFound
 
@@ -16,7 +16,7 @@ UNREADY_S: Final = 15.0
 """For so long after a refusal, the model does not count as ready."""
 
 
-def is_ready(situation: Situation, routing: RoutingRequest, now: float) -> bool:
+def is_ready(situation: RoutingContext, routing: RoutingRequest, now: float) -> bool:
     """Whether any site can answer a request now, or would load the model for it."""
     local = evaluate_local(situation.router.view, routing, is_worker_up=situation.is_up(routing.model.key))
     if not local.removed:
@@ -24,14 +24,14 @@ def is_ready(situation: Situation, routing: RoutingRequest, now: float) -> bool:
     return situation.router.can_answer(routing, now) or is_loaded_on_request(situation, routing, now)
 
 
-def has_replica(situation: Situation, routing: RoutingRequest, now: float) -> bool:
+def has_replica(situation: RoutingContext, routing: RoutingRequest, now: float) -> bool:
     """Whether a site can answer now; the one that has forwarded the request counts."""
     if routing.excluded != (throttled := situation.demand.list_throttled(now)):
         routing = replace(routing, excluded=throttled)
     return not situation.eligibility(routing).removed or situation.router.can_answer(routing, now)
 
 
-def may_be_loaded(situation: Situation, routing: RoutingRequest) -> bool:
+def may_be_loaded(situation: RoutingContext, routing: RoutingRequest) -> bool:
     """Whether a running site may take the model and answer the request."""
     view = situation.router.view
     known = view.known.get(routing.model.key)
@@ -41,12 +41,12 @@ def may_be_loaded(situation: Situation, routing: RoutingRequest) -> bool:
     return any(is_allowed_in(view, place, routing) for place in places)
 
 
-def is_loaded_on_request(situation: Situation, routing: RoutingRequest, now: float) -> bool:
+def is_loaded_on_request(situation: RoutingContext, routing: RoutingRequest, now: float) -> bool:
     """Whether a request would have the model loaded, as far as is known without asking any site."""
     return may_be_loaded(situation, routing) and not find_refusal(situation, routing, now)
 
 
-def find_refusal(situation: Situation, routing: RoutingRequest, now: float) -> str:
+def find_refusal(situation: RoutingContext, routing: RoutingRequest, now: float) -> str:
     """Return why the sites have lately refused the model; empty if they have not."""
     refusal = refusal_since(situation, routing, now - UNREADY_S)
     if refusal is not None and refusal.is_final:
@@ -54,13 +54,13 @@ def find_refusal(situation: Situation, routing: RoutingRequest, now: float) -> s
     return f"atoll model status {routing.model.name} says why" if routing.model.is_unplaced else ""
 
 
-def refusal_since(situation: Situation, routing: RoutingRequest, since: float) -> NoHostFound | None:
+def refusal_since(situation: RoutingContext, routing: RoutingRequest, since: float) -> NoHostFound | None:
     """Return the last word that no site takes the model, unless it is older."""
     refusal, at = situation.demand.refusals.get(situation.demand.flow_of(routing), (None, since))
     return refusal if at >= since else None
 
 
-def list_holders(situation: Situation, routing: RoutingRequest) -> frozenset[SiteId]:
+def list_holders(situation: RoutingContext, routing: RoutingRequest) -> frozenset[SiteId]:
     """Return the sites that have a replica."""
     others = frozenset(remote.site for remote in situation.router.serving(routing.model.key))
     return others if situation.eligibility(routing).removed else others | {situation.router.view.site}

@@ -92,7 +92,7 @@ class Demand(Protocol):
         """Return the sites that are too hot, or draw too much power, to answer others."""
 
 
-class Situation(Protocol):
+class RoutingContext(Protocol):
     """One site's knowledge of the cluster, of its own workers, and of its budgets."""
 
     @property

@@ -37,7 +37,7 @@ from agent.logic.routing.decisions.lateness import is_suspected, seems_hung
 from agent.logic.routing.decisions.routing_context import (
     HELD_BACK_S_MAX,
     Request,
-    Situation,
+    RoutingContext,
     extended_deadline,
     may_repeat,
 )
@@ -60,7 +60,7 @@ _QUEUE_HERE: Final = Start(RunHere(may_queue=True))
 _TRY_HERE: Final = Start(RunHere(may_queue=False))
 
 
-def choose_site(request: Request, log: AttemptLog, situation: Situation, now: float) -> Step:
+def choose_site(request: Request, log: AttemptLog, situation: RoutingContext, now: float) -> Step:
     """As ``choose``, for a log of sites."""
     attempts = log.attempts
     if not attempts:
@@ -86,7 +86,7 @@ def attempt_deadline(request: Request, attempts: list[Attempt], now: float, *, i
     return request.deadline
 
 
-def no_site_error(routing: RoutingRequest, situation: Situation) -> AtollError:
+def no_site_error(routing: RoutingRequest, situation: RoutingContext) -> AtollError:
     """Return the error that says why no site can answer."""
     error = situation.router.no_site_error(routing, is_worker_up=situation.is_up(routing.model.key))
     if situation.router.view.refuses_all and isinstance(error, Unreachable):
@@ -95,7 +95,7 @@ def no_site_error(routing: RoutingRequest, situation: Situation) -> AtollError:
 
 
 # --- the first attempt ---------------------------------------------------------------------------
-def _begin(request: Request, situation: Situation, now: float) -> Step:
+def _begin(request: Request, situation: RoutingContext, now: float) -> Step:
     routing, router = request.routing, situation.router
     local = situation.eligibility(routing)
     if local.removed:
@@ -114,14 +114,14 @@ def _begin(request: Request, situation: Situation, now: float) -> Step:
     return Start(_TRY_HERE.target, look_at=now + LOOK_S) if may_repeat(request) else _TRY_HERE
 
 
-def _is_too_large(request: Request, situation: Situation) -> bool:
+def _is_too_large(request: Request, situation: RoutingContext) -> bool:
     """The code of a model may send a larger body to another model than any site accepts, but only at this site."""
     return len(request.body) > situation.request_bytes_max
 
 
 # --- while attempts run --------------------------------------------------------------------------
 def _find_winner(
-    request: Request, attempts: list[Attempt], running: list[Attempt], situation: Situation, now: float
+    request: Request, attempts: list[Attempt], running: list[Attempt], situation: RoutingContext, now: float
 ) -> Attempt | None:
     """Return the attempt whose result or pieces the caller gets, if that is decided."""
     for attempt in attempts:
@@ -143,7 +143,7 @@ def _find_winner(
     return None
 
 
-def _has_alternative(request: Request, attempt: Attempt, situation: Situation) -> bool:
+def _has_alternative(request: Request, attempt: Attempt, situation: RoutingContext) -> bool:
     if not may_repeat(request):
         return False
     if isinstance(attempt.target, Forward):
@@ -151,7 +151,7 @@ def _has_alternative(request: Request, attempt: Attempt, situation: Situation) -
     return situation.router.can_answer(request.routing, attempt.started_at)
 
 
-def _watch(request: Request, log: AttemptLog, running: list[Attempt], situation: Situation, now: float) -> Step:
+def _watch(request: Request, log: AttemptLog, running: list[Attempt], situation: RoutingContext, now: float) -> Step:
     """Start a further attempt if the latest one is late, and stop one that another has made needless."""
     attempts, latest = log.attempts, running[-1]
     if request.idempotency_key is not None or any(attempt.verdict is Verdict.FATAL for attempt in attempts):
@@ -178,7 +178,7 @@ def _watch(request: Request, log: AttemptLog, running: list[Attempt], situation:
 
 
 def _hedge(
-    request: Request, attempts: list[Attempt], latest: Attempt, situation: Situation, now: float, reason: Reason
+    request: Request, attempts: list[Attempt], latest: Attempt, situation: RoutingContext, now: float, reason: Reason
 ) -> Step | None:
     """Return the step that gives the request to a second site; None if there is none."""
     is_open_here = _is_open_here(request, attempts, situation)
@@ -200,7 +200,7 @@ def _hedge(
 
 
 # --- when nothing runs ---------------------------------------------------------------------------
-def _try_next(request: Request, attempts: list[Attempt], situation: Situation, now: float) -> Step:
+def _try_next(request: Request, attempts: list[Attempt], situation: RoutingContext, now: float) -> Step:
     for attempt in attempts:
         if attempt.verdict is Verdict.FATAL:
             return Deliver(attempt)
@@ -218,7 +218,7 @@ def _try_next(request: Request, attempts: list[Attempt], situation: Situation, n
     return replace(_hold_or_give_up(request, attempts, situation, now), refused=forward)
 
 
-def _try_again(request: Request, recent: list[Attempt], situation: Situation, now: float) -> Step | None:
+def _try_again(request: Request, recent: list[Attempt], situation: RoutingContext, now: float) -> Step | None:
     """Return the step that asks the same site again, because its worker or its address has changed."""
     last = recent[-1]
     look_at = now + LOOK_S if may_repeat(request) else NEVER
@@ -237,7 +237,7 @@ def _try_again(request: Request, recent: list[Attempt], situation: Situation, no
 
 
 def _try_other_site(
-    request: Request, attempts: list[Attempt], situation: Situation, now: float, *, is_open_here: bool
+    request: Request, attempts: list[Attempt], situation: RoutingContext, now: float, *, is_open_here: bool
 ) -> Start | Fail | Reason | None:
     """Return the step that forwards the request; ``Reason.RETRY`` if only the budget forbids it, otherwise None."""
     recent = _since_hold(attempts)
@@ -260,7 +260,7 @@ def _try_other_site(
     return _forward(request, sites, situation, now, reason, may_queue=request.is_patient and not keeps_option)
 
 
-def _may_try_further_site(request: Request, recent: list[Attempt], situation: Situation) -> bool:
+def _may_try_further_site(request: Request, recent: list[Attempt], situation: RoutingContext) -> bool:
     forwards = _list_forwards(recent)
     if len(forwards) >= SITES_MAX:
         return False
@@ -286,7 +286,7 @@ def _reason_after(failed: Attempt) -> Reason:
     return Reason.RETRY if failed.verdict in _MAY_HAVE_RUN else Reason.FAILOVER
 
 
-def _hold_or_give_up(request: Request, attempts: list[Attempt], situation: Situation, now: float) -> Step:
+def _hold_or_give_up(request: Request, attempts: list[Attempt], situation: RoutingContext, now: float) -> Step:
     recent = _since_hold(attempts)
     # This site's own result tells the caller more than another site's.
     ended = [attempt for attempt in reversed(recent) if attempt.verdict is not Verdict.CANCELLED]
@@ -303,7 +303,7 @@ def _hold_or_give_up(request: Request, attempts: list[Attempt], situation: Situa
     return Deliver(ended[0]) if ended else Fail(no_site_error(request.routing, situation))
 
 
-def _expects_restart(request: Request, last: Attempt | None, situation: Situation, now: float) -> bool:
+def _expects_restart(request: Request, last: Attempt | None, situation: RoutingContext, now: float) -> bool:
     """Whether nobody can answer the request until a site has restarted; ``last``: its latest forward."""
     routing, router = request.routing, situation.router
     deadline = max(request.deadline, request.text_until) if request.wants_last_only else request.deadline
@@ -318,7 +318,7 @@ def _expects_restart(request: Request, last: Attempt | None, situation: Situatio
     return not ((last is None or last.verdict in _TURNED_AWAY) and router.can_answer(routing, now))
 
 
-def _end_hold(request: Request, attempts: list[Attempt], situation: Situation, now: float) -> Step:
+def _end_hold(request: Request, attempts: list[Attempt], situation: RoutingContext, now: float) -> Step:
     hold = attempts[-1]
     if now < hold.started_at + LOOK_S:
         return Wait(hold.started_at + LOOK_S)
@@ -341,7 +341,7 @@ def _list_forwards(attempts: list[Attempt]) -> list[Forward]:
     return [attempt.target for attempt in attempts if isinstance(attempt.target, Forward)]
 
 
-def _is_open_here(request: Request, attempts: list[Attempt], situation: Situation) -> bool:
+def _is_open_here(request: Request, attempts: list[Attempt], situation: RoutingContext) -> bool:
     """Whether this site could still answer the request."""
     if situation.eligibility(request.routing).removed:
         return False
@@ -354,7 +354,7 @@ def _is_open_here(request: Request, attempts: list[Attempt], situation: Situatio
 
 
 def _list_untried(
-    request: Request, attempts: list[Attempt], situation: Situation, now: float, *, spares_metered: bool
+    request: Request, attempts: list[Attempt], situation: RoutingContext, now: float, *, spares_metered: bool
 ) -> list[Eligibility]:
     """Return the other sites that may get the request now, the best first."""
     routing = request.routing
@@ -381,7 +381,13 @@ def _run_here(attempts: list[Attempt], *, may_queue: bool) -> RunHere:
 
 
 def _forward(
-    request: Request, sites: list[Eligibility], situation: Situation, now: float, reason: Reason, *, may_queue: bool
+    request: Request,
+    sites: list[Eligibility],
+    situation: RoutingContext,
+    now: float,
+    reason: Reason,
+    *,
+    may_queue: bool,
 ) -> Start:
     """Return the step that sends the request to the first of ``sites``."""
     site, routing = sites[0], request.routing

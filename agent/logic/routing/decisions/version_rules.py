@@ -23,7 +23,7 @@ from agent.logic.routing.decisions.attempt_log import (
     Wait,
 )
 from agent.logic.routing.decisions.replicas import has_replica, list_holders, may_be_loaded, refusal_since
-from agent.logic.routing.decisions.routing_context import Request, Situation, extended_deadline
+from agent.logic.routing.decisions.routing_context import Request, RoutingContext, extended_deadline
 from agent.logic.routing.site_eligibility import RoutingRequest, resolve
 from agent.logic.serving.error_responses import DeadlineExceeded, KeyReused
 
@@ -47,7 +47,7 @@ REFUSED_AT_ONCE_S: Final = 1.0
 """For so long after a refusal, further requests get it too, instead of having all sites asked again."""
 
 
-def has_choice(request: Request, situation: Situation) -> bool:
+def has_choice(request: Request, situation: RoutingContext) -> bool:
     """Whether any rule for models and versions can apply. Most requests for a local model need none."""
     model, view = request.routing.model, situation.router.view
     if model.follows_demand:
@@ -58,7 +58,7 @@ def has_choice(request: Request, situation: Situation) -> bool:
     return local is None or local.is_candidate or bool(model.fallback) or model.name in view.stand_ins
 
 
-def begin_lane(request: Request, model: TryModel, situation: Situation, now: float) -> Start:
+def begin_lane(request: Request, model: TryModel, situation: RoutingContext, now: float) -> Start:
     """Return the first step for a model, or for its next version."""
     routing, view = model.routing, situation.router.view
     if request.is_default:
@@ -72,7 +72,7 @@ def begin_lane(request: Request, model: TryModel, situation: Situation, now: flo
     return Start(model)
 
 
-def continue_lane(request: Request, lane: list[Attempt], situation: Situation, now: float) -> Start | Wait | None:
+def continue_lane(request: Request, lane: list[Attempt], situation: RoutingContext, now: float) -> Start | Wait | None:
     """Return the next step for the model of these attempts; None if the last one's result is the model's."""
     last = lane[-1]
     target = last.target
@@ -91,7 +91,7 @@ def continue_lane(request: Request, lane: list[Attempt], situation: Situation, n
     return retry or _go_to_next_version(request, last, target, situation, now)
 
 
-def _current_version(routing: RoutingRequest, situation: Situation) -> RoutingRequest:
+def _current_version(routing: RoutingRequest, situation: RoutingContext) -> RoutingRequest:
     """Another version may have become the default while the body was received."""
     view, asked = situation.router.view, routing.model
     if view.known.get(asked.key) is asked and asked.is_default:
@@ -102,7 +102,7 @@ def _current_version(routing: RoutingRequest, situation: Situation) -> RoutingRe
     return routing if asked in (model, view.on_trial.get(model.name)) else replace(routing, model=model)
 
 
-def _end_hold(request: Request, attempt: Attempt, hold: Hold, situation: Situation, now: float) -> Start | Wait:
+def _end_hold(request: Request, attempt: Attempt, hold: Hold, situation: RoutingContext, now: float) -> Start | Wait:
     model, cause = hold.resumes, hold.cause
     assert model is not None
     if cause is None:
@@ -119,7 +119,7 @@ def _end_hold(request: Request, attempt: Attempt, hold: Hold, situation: Situati
 
 
 # --- the stand-in --------------------------------------------------------------------------------
-def _watch(request: Request, attempt: Attempt, situation: Situation, now: float) -> Start | Wait:
+def _watch(request: Request, attempt: Attempt, situation: RoutingContext, now: float) -> Start | Wait:
     """Give up the default version if the stand-in should take over. Once it has sent a piece, it gets all its time."""
     model = attempt.target
     if not (isinstance(model, TryModel) and model.has_stand_in) or request.idempotency_key or attempt.piece_at:
@@ -143,7 +143,7 @@ def _needs_stand_in(request: Request, failed: Attempt) -> bool:
 
 
 def _switch_to_stand_in(
-    failed: Attempt, model: TryModel, situation: Situation, now: float, *, is_held: bool = False
+    failed: Attempt, model: TryModel, situation: RoutingContext, now: float, *, is_held: bool = False
 ) -> Start | Wait | None:
     deadline = model.deadline
     if failed.piece_at and failed.expectation is not None and not is_held:  # the stand-in begins anew
@@ -160,7 +160,7 @@ def _switch_to_stand_in(
     return Start(Hold(Awaited.STAND_IN, replace(model, deadline=deadline), failed), look_at=look_at)
 
 
-def find_stand_in(routing: RoutingRequest, situation: Situation) -> RoutingRequest | None:
+def find_stand_in(routing: RoutingRequest, situation: RoutingContext) -> RoutingRequest | None:
     """Return the routing to this site's stand-in, if that may and can answer now."""
     stand_in = situation.router.view.stand_in(routing.model.name)
     if stand_in is None or (routing.stays_here and stand_in.kind.needs_upstream):
@@ -169,7 +169,7 @@ def find_stand_in(routing: RoutingRequest, situation: Situation) -> RoutingReque
     return None if situation.eligibility(routing).removed else routing
 
 
-def _is_stand_in_loading(routing: RoutingRequest, situation: Situation) -> bool:
+def _is_stand_in_loading(routing: RoutingRequest, situation: RoutingContext) -> bool:
     view = situation.router.view
     model = view.local.get(view.stand_ins.get(routing.model.name, b""))
     if model is None or situation.is_stopping:
@@ -178,7 +178,7 @@ def _is_stand_in_loading(routing: RoutingRequest, situation: Situation) -> bool:
 
 
 # --- models that scale with demand ---------------------------------------------------------------
-def _await_replica(model: TryModel, situation: Situation, now: float) -> Start:
+def _await_replica(model: TryModel, situation: RoutingContext, now: float) -> Start:
     waiting, name = situation.demand.waiting, model.routing.model.name
     if waiting[situation.demand.flow_of(model.routing)] >= WAITING_PER_MODEL_MAX or waiting.total() >= WAITING_MAX:
         error = Busy(f"model {name!r} is being loaded", why="too many requests wait for models", mend="try again later")
@@ -189,7 +189,7 @@ def _await_replica(model: TryModel, situation: Situation, now: float) -> Start:
 
 
 def _end_wait_for_replica(
-    request: Request, hold: Attempt, model: TryModel, situation: Situation, now: float
+    request: Request, hold: Attempt, model: TryModel, situation: RoutingContext, now: float
 ) -> Start | Wait:
     routing = model.routing
     if request.is_default:
@@ -202,7 +202,7 @@ def _end_wait_for_replica(
     return Wait(min(now + LOOK_S, model.deadline))
 
 
-def _find_why_hopeless(model: TryModel, situation: Situation, now: float, *, since: float) -> AtollError | None:
+def _find_why_hopeless(model: TryModel, situation: RoutingContext, now: float, *, since: float) -> AtollError | None:
     name = model.routing.model.name
     refusal = refusal_since(situation, model.routing, since - REFUSED_AT_ONCE_S)
     if refusal is not None and refusal.is_final:
@@ -219,7 +219,7 @@ def _find_why_hopeless(model: TryModel, situation: Situation, now: float, *, sin
 
 
 def _after_lost_replica(
-    request: Request, lane: list[Attempt], model: TryModel, situation: Situation, now: float
+    request: Request, lane: list[Attempt], model: TryModel, situation: RoutingContext, now: float
 ) -> Start | None:
     """Wait for a new replica if the site with the last one has died, has given it up or is too hot."""
     failed, routing = lane[-1], model.routing
@@ -242,7 +242,7 @@ def _after_lost_replica(
 
 
 def _end_wait_for_loss(
-    request: Request, attempt: Attempt, hold: Hold, model: TryModel, situation: Situation, now: float
+    request: Request, attempt: Attempt, hold: Hold, model: TryModel, situation: RoutingContext, now: float
 ) -> Start | Wait | None:
     routing, router = model.routing, situation.router
     # The successor may be ready at the same moment at which the loss shows.
@@ -260,7 +260,7 @@ def _go_to_next_version(
     request: Request,
     failed: Attempt,
     model: TryModel,
-    situation: Situation,
+    situation: RoutingContext,
     now: float,
     *,
     held_since: float | None = None,

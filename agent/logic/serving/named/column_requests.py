@@ -25,7 +25,14 @@ from agent.logic.serving.named.column_tensors import (
     write_tensor,
 )
 from agent.logic.serving.named.columns import to_columns
-from agent.logic.serving.named.input_conversion import VALUES_MAX, ByColumn, Message, Question, check_count, check_rows
+from agent.logic.serving.named.input_conversion import (
+    VALUES_MAX,
+    ByColumn,
+    Message,
+    NamedInput,
+    check_count,
+    check_rows,
+)
 from agent.logic.serving.named.model_names import ModelNames, names_of
 from agent.logic.serving.named.rows import RowReader
 from agent.logic.serving.plain_input_conversion import JSON_BYTES_MAX, parsed_json
@@ -39,7 +46,7 @@ _NAME: Final = re.compile(rb'"name"\s*:\s*"([^"]*)"')
 class ColumnRequest(Struct):
     """The checked rows, and the form in which the client wants their answers."""
 
-    question: Question
+    question: NamedInput
     id: str
     outputs: dict[str, bool]
     """For each output that the request names, whether it is wanted in binary."""

@@ -99,7 +99,7 @@ Given: TypeAlias = dict[str, Any] | list[dict[str, Any]] | ByColumn
 
 
 @read_only
-class Question:
+class NamedInput:
     """The checked rows of a request."""
 
     names: ModelNames
@@ -279,7 +279,9 @@ class Question:
         return flat(rows), len(rows)
 
 
-def read_question(body: bytes, content_type: str, signature: Signature, ignored: Sequence[str] = ()) -> Question | None:
+def read_question(
+    body: bytes, content_type: str, signature: Signature, ignored: Sequence[str] = ()
+) -> NamedInput | None:
     """Return the rows in a request; None if it has tensors, or the model has no names.
 
     A row may have the ``ignored`` columns even if the model does not take them.
@@ -298,7 +300,7 @@ def read_question(body: bytes, content_type: str, signature: Signature, ignored:
     return check_rows(given, names, signature)
 
 
-def check_rows(given: Given, names: ModelNames, signature: Signature) -> Question:
+def check_rows(given: Given, names: ModelNames, signature: Signature) -> NamedInput:
     """Return the question for these rows; raises like ``read_question``."""
     count = 1 if isinstance(given, dict) else len(given)
     check_count(count, names)
@@ -311,7 +313,7 @@ def check_rows(given: Given, names: ModelNames, signature: Signature) -> Questio
         cells = reader.read_single(given)
     if names.text_inputs:
         _check_texts(cells, names)
-    return Question(names, signature, cells, given, count)
+    return NamedInput(names, signature, cells, given, count)
 
 
 def _check_texts(cells: Columns, names: ModelNames) -> None:

@@ -18,11 +18,11 @@ from agent.foundation.ids import SiteId, short
 from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.identity.claims import Claims
-from agent.logic.membership.home_relay_selection import HomeCandidate
+from agent.logic.membership.home_relay_selection import HomeRelayCandidate
 from agent.logic.membership.member import REACHABLE, Member
 from agent.logic.membership.member_addresses import addresses_of, can_relay, has_one_port, is_hidden
 from agent.logic.site.mesh.relay_selection import ANYWHERE, RELAYS_MAX, relays, shortlist
-from agent.wire.membership_records import Address, Closed, Endpoint, SiteRecord
+from agent.wire.membership_records import Address, Endpoint, InboundBlock, SiteRecord
 from agent.wire.residency_matching import Group, is_within
 
 RETRY_DIRECT_S, HIDDEN_RETRY_DIRECT_S = 30.0, 600.0
@@ -45,7 +45,7 @@ RTT_UNKNOWN_S: Final = 1.0
 Kind = Literal["direct", "reversed", "punched", "relayed"]
 
 
-class Way(NamedTuple):
+class ConnectionPath(NamedTuple):
     """One way to connect."""
 
     kind: Kind
@@ -53,7 +53,7 @@ class Way(NamedTuple):
     """The home that sets the connection up, which may be this site, or the relay."""
 
 
-DIRECT: Final = Way("direct")
+DIRECT: Final = ConnectionPath("direct")
 
 
 @dataclass(slots=True)
@@ -61,7 +61,7 @@ class _Memory:
     """What has worked with one member, until it moves, restarts, or gets or drops its homes."""
 
     of: tuple[Endpoint, int, bool]
-    way: Way | None = None
+    way: ConnectionPath | None = None
     direct_at: float = -NEVER
     """From when on the direct way comes first again."""
     can_punch: bool = False
@@ -111,7 +111,7 @@ class ConnectionPlanner:
         A site outside all private networks leaves out the private addresses of a hidden member, except in a test.
         """
         record, own = self.record(site), self.own()
-        if record is None or record.closed & Closed.BY_CHOICE:
+        if record is None or record.closed & InboundBlock.BY_CHOICE:
             return ()
         found = dict.fromkeys((*addresses_of(record), *self.found_at(site)))
         is_lan_useless = is_hidden(record) and not (is_test or is_private(own.endpoint.host))
@@ -126,14 +126,14 @@ class ConnectionPlanner:
     def is_public(self, site: SiteId) -> bool:
         """Whether a member is known at an address that is not private."""
         record = self.record(site)
-        if record is None or (record.closed and record.closed & Closed.BY_CHOICE):
+        if record is None or (record.closed and record.closed & InboundBlock.BY_CHOICE):
             return False
         own, found = addresses_of(self.own()), (*addresses_of(record), *self.found_at(site))
         return any(not is_private(address.host) and address not in own for address in found)
 
     def home_candidates(
         self, distance_s: Callable[[SiteId], float | None], among: Collection[SiteId] | None = None
-    ) -> list[HomeCandidate]:
+    ) -> list[HomeRelayCandidate]:
         """The members that can be this site's home, out of all members or only those ``among``.
 
         Public members that are gone still count while no public member is alive, because they cannot call this site
@@ -145,7 +145,7 @@ class ConnectionPlanner:
         for member in map(self.members.get, self.members if among is None else among):
             if member is not None and can_relay(member.record) and (claims := self.claims(member.site)):
                 guess_s = RTT_UNKNOWN_S / 2 if claims.region == region else RTT_UNKNOWN_S
-                candidate = HomeCandidate(
+                candidate = HomeRelayCandidate(
                     member.site,
                     claims.region,
                     distance_s(member.site) or guess_s,
@@ -184,7 +184,9 @@ class ConnectionPlanner:
         return is_within(place, allowed, self.groups())
 
     # --- ways ------------------------------------------------------------------------------------
-    def ways(self, site: SiteId, now: float, *, is_guest: bool, may_detour: bool, may_relay: bool = True) -> list[Way]:
+    def ways(
+        self, site: SiteId, now: float, *, is_guest: bool, may_detour: bool, may_relay: bool = True
+    ) -> list[ConnectionPath]:
         """The ways to try, in order.
 
         Args:
@@ -198,14 +200,14 @@ class ConnectionPlanner:
         homes = self._living([home for home in record.homes if home != own.site])
         ways = [DIRECT] if self.addresses(site) else []
         if is_guest:
-            ways.append(Way("reversed", own.site))
+            ways.append(ConnectionPath("reversed", own.site))
         elif not is_hidden(own):
-            ways += [Way("reversed", home) for home in homes]
+            ways += [ConnectionPath("reversed", home) for home in homes]
         if may_relay and (may_detour or is_hidden(record) or record.homes):
             self._update_shortlist(now)
             if memory.can_punch:
-                ways += [Way("punched", home) for home in homes[:1]]
-            ways += [Way("relayed", relay) for relay in self._relays(site, homes)]
+                ways += [ConnectionPath("punched", home) for home in homes[:1]]
+            ways += [ConnectionPath("relayed", relay) for relay in self._relays(site, homes)]
         if memory.way is not None and now < memory.direct_at:
             kinds = ("punched", memory.way.kind)
             ways.sort(key=lambda way: (way.kind not in kinds, way.kind == "direct"))
@@ -266,7 +268,7 @@ class ConnectionPlanner:
         return bool(homes) and all(self.refusal(home, own.site, site) for home in homes)
 
     # --- what has worked -------------------------------------------------------------------------
-    def way_in_use(self, site: SiteId) -> Way | None:
+    def way_in_use(self, site: SiteId) -> ConnectionPath | None:
         """How the last connection to a member was made; None if there was none, or it failed."""
         return self._memory(site).way if site in self.members else None
 
@@ -275,7 +277,7 @@ class ConnectionPlanner:
         way = self.way_in_use(site)
         return way is None or way.kind != "relayed"
 
-    def worked(self, site: SiteId, way: Way, now: float) -> None:
+    def worked(self, site: SiteId, way: ConnectionPath, now: float) -> None:
         """A connection was made."""
         if site not in self.members:
             return

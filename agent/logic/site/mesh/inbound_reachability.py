@@ -20,7 +20,7 @@ from agent.logic.membership.member import Member
 from agent.logic.membership.member_addresses import addresses_of, has_one_port, is_hidden, is_reachable
 from agent.logic.membership.swim import Swim
 from agent.logic.site.site_events_and_effects import AskSite, CallEnded
-from agent.wire.membership_records import Closed, Endpoint, SiteRecord
+from agent.wire.membership_records import Endpoint, InboundBlock, SiteRecord
 from agent.wire.mesh_calls import DialBack, DialedBack
 
 ASKED: Final = 3
@@ -46,8 +46,8 @@ METERED_PAUSE_S: Final = 6 * 3600.0
 """The same for a site on a metered link: a check costs some twenty kilobytes."""
 SOON_S: Final = 1.0
 """Delay after a network change, because the rest of the network needs a moment too."""
-NOT_LISTENING: Final = Closed.MESH | Closed.DATA | Closed.BY_CHOICE
-_PORTS = (Closed.MESH, Closed.DATA)
+NOT_LISTENING: Final = InboundBlock.MESH | InboundBlock.DATA | InboundBlock.BY_CHOICE
+_PORTS = (InboundBlock.MESH, InboundBlock.DATA)
 
 
 class InboundReachability:
@@ -58,7 +58,7 @@ class InboundReachability:
         swim: Swim,
         rng: Rng,
         ask: AskSite,
-        changed: Callable[[Closed, float], None],
+        changed: Callable[[InboundBlock, float], None],
         is_public: Callable[[SiteId], bool] = lambda _: False,
         links: Collection[SiteId] = (),
     ) -> None:
@@ -76,21 +76,21 @@ class InboundReachability:
         self._swim, self._rng, self._ask, self._changed = swim, rng, ask, changed
         self._next_at = NEVER
         self._waiting = 0
-        self._votes: list[Closed] = []
+        self._votes: list[InboundBlock] = []
         self._is_costly, self._equal_results, self._unanswered = False, 0, 0
         self._is_distant = False
         self._is_sample = False
         """Only one of several sites was asked."""
         self._lag_s = 0.0
-        self._ports = Closed(swim.record.closed)
+        self._ports = InboundBlock(swim.record.closed)
         self._is_clock_wrong = False
         self.evidence: tuple[str, ...] = ()
         """Reports of the sites that could not connect, each a sentence."""
 
     @property
-    def closed(self) -> Closed:
+    def closed(self) -> InboundBlock:
         """Why others cannot call this site; 0 if they can, as far as is known."""
-        return self._ports | (Closed.CLOCK if self._is_clock_wrong else Closed(0))
+        return self._ports | (InboundBlock.CLOCK if self._is_clock_wrong else InboundBlock(0))
 
     def wake_at(self) -> float:
         """When the next check is due."""
@@ -115,7 +115,7 @@ class InboundReachability:
         if self._is_decided or not all(is_private(address.host) for address in addresses_of(self._swim.record)):
             return
         if (sites is None or any(map(self._is_public, sites))) and self._askable()[1]:
-            self._is_decided, self._ports = True, Closed.MESH | Closed.DATA
+            self._is_decided, self._ports = True, InboundBlock.MESH | InboundBlock.DATA
             self.network_changed(now)
             self._changed(self.closed, now)
 
@@ -160,7 +160,7 @@ class InboundReachability:
         if isinstance(ended.reply, DialedBack):  # older versions decline this call
             if not self._votes:
                 self.evidence = ()
-            self._votes.append(Closed(ended.reply.closed & sum(_PORTS)))
+            self._votes.append(InboundBlock(ended.reply.closed & sum(_PORTS)))
             if ended.reply.detail:
                 self.evidence = (*self.evidence, ended.reply.detail)
         if not self._waiting:
@@ -177,12 +177,12 @@ class InboundReachability:
 
     def _count_votes(self, now: float) -> None:
         count = len(self._votes)
-        found = Closed(0)
+        found = InboundBlock(0)
         for port in _PORTS:
             if 2 * sum(port in vote for vote in self._votes) > count:
                 found |= port
         if self._has_guests():
-            found &= ~Closed.MESH
+            found &= ~InboundBlock.MESH
         if not count or (found & ~self._ports and self._lag_s > LAG_S_MAX):
             self._unanswered += 1
             if not self._is_costly:
@@ -214,14 +214,14 @@ class InboundReachability:
 def closed_reason(closed: int, endpoint: Endpoint) -> str:
     """Why others cannot call a site, for a person; empty if they can."""
     found = []
-    if closed & Closed.CLOCK:
+    if closed & InboundBlock.CLOCK:
         found.append("its clock or its certificate is wrong")
     ports = [
         str(port)
-        for flag, port in ((Closed.MESH, endpoint.mesh_port), (Closed.DATA, endpoint.data_port))
+        for flag, port in ((InboundBlock.MESH, endpoint.mesh_port), (InboundBlock.DATA, endpoint.data_port))
         if closed & flag
     ]
-    if closed & Closed.BY_CHOICE:
+    if closed & InboundBlock.BY_CHOICE:
         found.append("it listens at no port for other sites")
     elif ports:
         found.append(f"other sites cannot connect to its TCP port {' and '.join(ports)}")
@@ -233,5 +233,5 @@ def unreachable_reason(record: SiteRecord) -> str:
     if is_reachable(record):
         return ""
     reason = closed_reason(record.closed, record.endpoint)
-    is_homeless = has_one_port(record) and not record.closed & Closed.CLOCK
+    is_homeless = has_one_port(record) and not record.closed & InboundBlock.CLOCK
     return f"{reason}, and it has no home relay" if is_homeless else reason

@@ -17,7 +17,7 @@ from agent.logic.membership.member_addresses import has_digests
 from agent.logic.membership.settings import SMALL_SITES
 from agent.logic.membership.swim import Swim
 from agent.logic.site.mesh.member_tree import Head, MemberTree, mask_of, pack_heads, parts_in, unpack_heads
-from agent.wire.membership_records import Passport, Signed
+from agent.wire.membership_records import CertificateChain, Signed
 from agent.wire.mesh_calls import PARTS, Introduction, MemberHead, SyncReply, SyncRequest
 
 MEMBERS_PER_MESSAGE_MAX = 128
@@ -31,7 +31,7 @@ HEADS_PER_REQUEST = 512
 """Heads in one request, about 11 kB. If all records have changed, about half of them are news for each site."""
 LISTED_MAX = 128
 """Up to this many members are listed for a site that may run an older release: 6 kB."""
-NO_PASSPORT = Passport(())
+NO_PASSPORT = CertificateChain(())
 
 
 @dataclass(slots=True)
@@ -75,14 +75,14 @@ def _has_evidence_for(head: Head, other: Head) -> bool:
 class MemberSync:
     """Fills and reads the members' fields of sync messages."""
 
-    def __init__(self, passport: Passport, identities: KnownIdentities, swim: Swim, trust: TrustLog) -> None:
+    def __init__(self, passport: CertificateChain, identities: KnownIdentities, swim: Swim, trust: TrustLog) -> None:
         """``passport`` is this site's."""
         self._me, self._passport, self._issued_at = swim.record.site, passport, 0
         self._identities, self._swim, self._trust = identities, swim, trust
         self._tree = MemberTree(self._head)
         self._comparisons: dict[SiteId, _Comparison] = {}
 
-    def recertified(self, passport: Passport, identity: Identity) -> None:
+    def recertified(self, passport: CertificateChain, identity: Identity) -> None:
         """Use this site's renewed passport from now on."""
         self._passport, self._issued_at = passport, _issued_at(identity)
 

@@ -42,9 +42,9 @@ from agent.logic.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY, l
 from agent.logic.site.site_events_and_effects import (
     CallEnded,
     GatewayChanged,
+    LogMessage,
     MemberMoved,
     MeshLeft,
-    Noted,
     Persist,
     SendReply,
     SiteEffect,
@@ -55,7 +55,7 @@ from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.catalog_documents import Document
 from agent.wire.gossip import CatalogChange
 from agent.wire.limits import RUMOR_BYTES_MAX
-from agent.wire.membership_records import STATEMENTS, Closed, Endpoint, Passport, Signed, SiteRecord
+from agent.wire.membership_records import STATEMENTS, CertificateChain, Endpoint, InboundBlock, Signed, SiteRecord
 from agent.wire.mesh_calls import Call, Declined, Done, Introduction, Push, SyncReply, SyncRequest, TrustHeads
 from agent.wire.messagepack_codec import pack
 
@@ -123,7 +123,7 @@ class SiteMembership:
         host: MembersHost,
         record: SiteRecord,
         identity: Identity,
-        passport: Passport,
+        passport: CertificateChain,
         signer: Signer,
         settings: SwimSettings,
         identities: KnownIdentities,
@@ -223,7 +223,7 @@ class SiteMembership:
         if abs(self.clocks.ahead_ms(offset_s)) <= DIFFERS_MS:
             return
         has_jumped = 1000 * abs(offset_s - before_s) > DIFFERS_MS
-        is_closed_hub = self.inbound.closed & (Closed.CLOCK | Closed.MESH) == Closed.CLOCK
+        is_closed_hub = self.inbound.closed & (InboundBlock.CLOCK | InboundBlock.MESH) == InboundBlock.CLOCK
         is_unheard = is_closed_hub and now > self.clocks.heard_at + CLOCKS_UNHEARD_S
         if has_jumped or (is_unheard and not self.clocks.are_outdated):
             self.clocks.are_outdated, self._asks_clocks_at = True, now + CLOCKS_SETTLE_S
@@ -232,15 +232,15 @@ class SiteMembership:
         if self._asks_clocks_at is None:
             self.clocks.heard(site, wall_ms, now)
 
-    def _inbound_changed(self, closed: Closed, now: float) -> None:
+    def _inbound_changed(self, closed: InboundBlock, now: float) -> None:
         """Others can call this site, or no longer can; tell them in this site's record."""
-        if closed & Closed.CLOCK:
+        if closed & InboundBlock.CLOCK:
             why = closed_reason(closed, self.swim.record.endpoint)
-            self._emit(Noted(f"other sites cannot call this one: {why}", is_warning=True))
-        elif closed & Closed.MESH:
-            self._emit(Noted("other sites cannot call this one, so it keeps connections to two home relays"))
+            self._emit(LogMessage(f"other sites cannot call this one: {why}", is_warning=True))
+        elif closed & InboundBlock.MESH:
+            self._emit(LogMessage("other sites cannot call this one, so it keeps connections to two home relays"))
         else:
-            self._emit(Noted("other sites can call this one"))
+            self._emit(LogMessage("other sites can call this one"))
         self.step(swim_events.LocalChanged(closed=int(closed)), now)
         self._host.records_changed(now)
 
@@ -261,7 +261,7 @@ class SiteMembership:
 
     def _load_heard(self, site: SiteId, load_percent: int | None, now: float) -> None:
         if load_percent is not None:
-            self.step(swim_events.LoadHeard(site, load_percent), now)
+            self.step(swim_events.LoadReceived(site, load_percent), now)
 
     def push_received(self, push: Push, now: float) -> None:
         """Take what a member sends because this site lacks it."""
@@ -294,7 +294,7 @@ class SiteMembership:
         return any(now < until for site, until in self._fetching_pages_until.items() if site != but)
 
     # --- membership ------------------------------------------------------------------------------
-    def heard(self, event: swim_events.Heard, now: float) -> None:
+    def heard(self, event: swim_events.GossipReceived, now: float) -> None:
         """Handle a gossip packet; its documents first, so that membership compares the digest after them."""
         if isinstance(event.message, CatalogChange) and event.message.documents:
             self._host.take_documents(event.message.documents, now)
@@ -313,7 +313,7 @@ class SiteMembership:
                         self.step(swim_events.SyncEnded(site, succeeded=True), now)
                     else:
                         self._sync(site, endpoint, reason=reason)
-                case swim_events.RememberPlace(coordinate):
+                case swim_events.RememberCoordinate(coordinate):
                     row: dict[str, Scalar] = {"key": COORDINATE_KEY, "value": coordinate}
                     self._emit(Persist((Put("meta", row),)))
                 case swim_events.RememberPeer(site, signed):
@@ -326,7 +326,7 @@ class SiteMembership:
                     name = self._name(site)
                     was = "" if before is None else f" (was {before})"
                     state = "has left" if after == "left" else f"is {after}"
-                    self._emit(Noted(f"{name} {state}{was}", after == "dead"), GatewayChanged(site))
+                    self._emit(LogMessage(f"{name} {state}{was}", after == "dead"), GatewayChanged(site))
                 case swim_events.RecordChanged(site, record, has_other_address):
                     if has_other_address:
                         self._emit(MemberMoved(site, record.endpoint.host))
@@ -352,7 +352,7 @@ class SiteMembership:
     def _isolation_changed(self, now: float, *, is_isolated: bool) -> None:
         self.is_isolated = is_isolated
         text = "isolated: no other site is heard" if is_isolated else "no longer isolated"
-        self._emit(Noted(text, is_warning=True))
+        self._emit(LogMessage(text, is_warning=True))
         if is_isolated:
             self._was_away = True
             self.discovery.retry_soon(now, is_alone=True)
@@ -366,7 +366,7 @@ class SiteMembership:
         if record.site == self.me and is_live:
             self._own_key_duplicated(record, now, is_live=True)
         elif text := self.duplicates.check_other(record, now):
-            self._emit(Noted(f"{text} ({self._name(record.site)})", is_warning=True))
+            self._emit(LogMessage(f"{text} ({self._name(record.site)})", is_warning=True))
 
     def _sync_with_witnesses(self) -> None:
         """Sync with a few members. Suspects are included: while two copies use one key, packets reach the wrong one."""
@@ -383,7 +383,7 @@ class SiteMembership:
             wall_s = self._host.wall_s(now)
             day = datetime.fromtimestamp(wall_s, UTC).date()
             row = {"key": VOTING_BARRED_KEY, "value": f"{self.me.hex()} {day} {COPIED}"}
-            self._emit(Persist((Put("meta", row), lost_at(wall_s))), Noted(finding.text, is_warning=True))
+            self._emit(Persist((Put("meta", row), lost_at(wall_s))), LogMessage(finding.text, is_warning=True))
             self._host.bar_from_voting(finding.text, wall_s)
         if finding.call is not None:
             self._sync(self.me, finding.call)
@@ -415,7 +415,7 @@ class SiteMembership:
 
     def take_record(self, record: Signed, now: float) -> None:
         """Take a member's record that has come with a call."""
-        self.introduce((Introduction(Passport(()), record),), now)
+        self.introduce((Introduction(CertificateChain(()), record),), now)
 
     def _passports_changed(self, now: float) -> None:
         """Store renewed passports, and remove sites that were replaced by a new one of the same name."""
@@ -585,7 +585,7 @@ class SiteMembership:
         self._warned_refusals[site] = kind
         count = sum(map(bool, errors))
         text = f"{count} of {self._name(site)}'s resources are refused: {first}"
-        self._emit(Noted(text, is_warning=True))
+        self._emit(LogMessage(text, is_warning=True))
 
     def sync_with(self, site: SiteId, reason: str = swim_events.CATALOG_DIFFERS) -> None:
         """Sync with a member, by default only the documents, unless a sync with it is running."""

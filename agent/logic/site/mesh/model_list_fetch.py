@@ -12,11 +12,11 @@ from agent.foundation.backoff import Backoff
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.membership.events import InventoryTold
+from agent.logic.membership.events import InventoryReceived
 from agent.logic.membership.swim import Swim
 from agent.logic.site.site_events_and_effects import AskSite, CallEnded
 from agent.wire.limits import INVENTORIES_PER_CALL_MAX, MESH_BODY_BYTES_MAX
-from agent.wire.mesh_calls import Inventories, InventoriesWanted, Inventory
+from agent.wire.mesh_calls import Inventories, InventoriesRequest, Inventory
 from agent.wire.model_inventory import require_inventory
 
 TIMEOUT_S = 5.0
@@ -31,7 +31,7 @@ RETRY = Backoff(first_s=1.0, max_s=60.0)
 class ModelListFetch:
     """The lists that this site lacks, and when to request them."""
 
-    def __init__(self, swim: Swim, rng: Random, ask: AskSite, tell: Callable[[InventoryTold, float], None]) -> None:
+    def __init__(self, swim: Swim, rng: Random, ask: AskSite, tell: Callable[[InventoryReceived, float], None]) -> None:
         """``tell`` gives an event to membership."""
         self._swim, self._rng, self._ask, self._tell = swim, rng, ask, tell
         self._due: dict[SiteId, float] = {}
@@ -79,10 +79,10 @@ class ModelListFetch:
                     self._remove(site)
             self._due_at = min(self._due.values(), default=NEVER)
 
-        message = InventoriesWanted(tuple(wanted))
+        message = InventoriesRequest(tuple(wanted))
         self._ask(target, members[target].record.endpoint, message, TIMEOUT_S, answered)
 
-    def answer(self, wanted: InventoriesWanted) -> Inventories:
+    def answer(self, wanted: InventoriesRequest) -> Inventories:
         """Reply with the requested lists that this site knows."""
         known, room = [], REPLY_BYTES_MAX
         for site in wanted.sites:
@@ -108,7 +108,7 @@ class ModelListFetch:
                 require_inventory(inventory.packed)
             except Malformed:
                 continue
-            self._tell(InventoryTold(inventory.site, inventory.packed, inventory.site == sender), now)
+            self._tell(InventoryReceived(inventory.site, inventory.packed, inventory.site == sender), now)
 
     def _remove(self, site: SiteId) -> None:
         self._due.pop(site, None)

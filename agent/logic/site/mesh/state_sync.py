@@ -31,13 +31,13 @@ from agent.logic.membership.events import CATALOG_DIFFERS, PERIODIC, VIEWS_DIFFE
 from agent.logic.membership.swim import Swim
 from agent.logic.site.mesh.member_sync import MemberSync
 from agent.logic.site.mesh.removed_keys import RemovedKeys
-from agent.logic.site.site_events_and_effects import Noted, Persist, SiteEffect
+from agent.logic.site.site_events_and_effects import LogMessage, Persist, SiteEffect
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Body, Document, Job, Key, ModelVersion, Review, Reviewer, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.documents.publisher import KeyClaim
 from agent.wire.limits import HEADS_MAX
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.mesh_calls import PRINT_BYTES, Introduction, Push, SyncReply, SyncRequest, TrustHeads
 
 DOCUMENTS_PER_MESSAGE_MAX = 128
@@ -77,7 +77,7 @@ class StateSync:
     def __init__(
         self,
         me: SiteId,
-        passport: Passport,
+        passport: CertificateChain,
         identities: KnownIdentities,
         swim: Swim,
         catalog: Catalog,
@@ -100,7 +100,7 @@ class StateSync:
         self._differing: dict[SiteId, bytes] = {}
         """Catalog parts that differ from a member's, while pages are exchanged."""
 
-    def recertified(self, passport: Passport, identity: Identity) -> None:
+    def recertified(self, passport: CertificateChain, identity: Identity) -> None:
         """Use this site's renewed passport from now on."""
         self.members.recertified(passport, identity)
 
@@ -268,13 +268,13 @@ class StateSync:
         effects: list[SiteEffect] = [Persist((*writes, *forgotten))]
         for site in gone:
             text = _refusal(self._identities.known(site), site, self._trust)
-            effects.append(Noted(text, is_warning=True))
+            effects.append(LogMessage(text, is_warning=True))
         if self._me in self._trust.revoked():
             text = f"this site is {_refusal(None, self._me, self._trust).partition(' is ')[2]}"
-            effects.append(Noted(text, is_warning=True))
+            effects.append(LogMessage(text, is_warning=True))
         if (fork := self._trust.fork) is not None:
             text = f"the trust log is forked at height {fork.height} and frozen; see atoll doctor"
-            effects.append(Noted(text, is_warning=True))
+            effects.append(LogMessage(text, is_warning=True))
         return tuple(gone), effects
 
     def clear_doubt(self, theirs: TrustHeads | None) -> list[SiteEffect]:
@@ -283,7 +283,7 @@ class StateSync:
             return []
         text = "a member has confirmed this site's trust log: nothing is missing"
         writes = (*self._trust.confirm(), Delete("meta", (TRUST_DOUBTED,)))
-        return [Persist(writes), Noted(text)]
+        return [Persist(writes), LogMessage(text)]
 
     def introduction(self, site: SiteId) -> Introduction | None:
         """A member's record and passport."""
@@ -419,7 +419,7 @@ class StateSync:
                 writes += [row_of(entry), *self.removed_keys.orphans.valid_arrived(document, body)]
             text = "" if former is None else displaced(former.body, body, is_new=is_new)
             if text and text not in self._warned and len(self._warned) < WARNED_MAX:
-                notes.append(Noted(text, is_warning=True))
+                notes.append(LogMessage(text, is_warning=True))
                 self._warned.add(text)
         # One commit for all, because each waits for the disk.
         return changed, [Persist(tuple(writes)), *notes] if writes else notes, errors

@@ -28,7 +28,7 @@ from agent.logic.distribution.retention import (
 from agent.logic.federation.state.events import ForgetBlob
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.models.model_and_blob_reconciliation import SiteBlobs
-from agent.logic.site.site_events_and_effects import GatewayChanged, Noted, SiteEffect
+from agent.logic.site.site_events_and_effects import GatewayChanged, LogMessage, SiteEffect
 from agent.wire.catalog_documents import ModelVersion, Release
 
 PARTS_MAX = 10_000
@@ -232,7 +232,7 @@ class BlobRetention:
         self._site_blobs.copy_repair.models_changed(now)
         self._removed.append(digest)
         self._emit(ForgetBlob(digest))
-        self._emit(Noted(f"blob {short(digest)} is removed: {why}"))
+        self._emit(LogMessage(f"blob {short(digest)} is removed: {why}"))
         self._site_blobs.site_models.retry_soon(now)
 
     def _use_of(self, digest: Digest) -> BlobUse:

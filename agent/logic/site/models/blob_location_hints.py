@@ -11,14 +11,14 @@ from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.swim import Swim
 from agent.logic.serving.named.model_names import load_version
 from agent.logic.site.jobs import SiteJobs
-from agent.logic.site.models.blob_search import Leads
+from agent.logic.site.models.blob_search import LocationHints
 from agent.logic.site.models.trained_versions import version_names
 from agent.logic.site.models.version_selection import ModelVersions
 from agent.wire.catalog_documents import Deployment, Job, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 
 
-class BlobLeads:
+class BlobLocationHints:
     """Reads catalog, jobs and members; changes nothing."""
 
     def __init__(
@@ -28,7 +28,7 @@ class BlobLeads:
         self._catalog, self._swim, self._identities = catalog, swim, identities
         self._site_jobs, self._versions = site_jobs, versions
 
-    def of_model(self, version: ModelVersion, *, is_alone: bool = False) -> Leads:
+    def of_model(self, version: ModelVersion, *, is_alone: bool = False) -> LocationHints:
         """For the files of a model. Sites fetch in the order of a rollout, so that each has earlier waves in front.
 
         ``is_alone``: this site does not take its place in that order.
@@ -37,25 +37,25 @@ class BlobLeads:
         origins = (*_named(version.origin), *(() if job is None else self._keepers(job)))
         fetchers = [] if is_alone else in_order(f"{version.name}:{version.version}", self._wanting(version, job))
         holders = partial(self._serving, model_key(version.name, version.version))
-        return Leads(version.residency, origins, holders, fetchers, partial(self._guesses, version))
+        return LocationHints(version.residency, origins, holders, fetchers, partial(self._guesses, version))
 
-    def of_job(self, job: Job) -> Leads:
+    def of_job(self, job: Job) -> LocationHints:
         """For the files that were submitted with a job, perhaps at a site outside of its residency."""
         machine = self._site_jobs.machines.get(job.id)
         has_begun = machine is not None and machine.value is not None
         origins = (*_named(job.origin), *(self._keepers(job) if has_begun else ()))
         fetchers = in_order(job.id, self._selected(Deployment("", "", ()), job.residency))
-        return Leads((), origins, fetchers=fetchers, guesses=self._publishing_sites)
+        return LocationHints((), origins, fetchers=fetchers, guesses=self._publishing_sites)
 
-    def of_blob(self, digest: Digest, residency: tuple[str, ...]) -> Leads:
+    def of_blob(self, digest: Digest, residency: tuple[str, ...]) -> LocationHints:
         """For any blob that only this site looks for."""
         for version in self._versions.all_versions().values():
             if digest in version.blobs:
                 found = self.of_model(version)
-                return Leads(residency, found.origins, found.holders, guesses=found.guesses)
+                return LocationHints(residency, found.origins, found.holders, guesses=found.guesses)
         machines = self._site_jobs.machines.values()
         keepers = [site for machine in machines if machine.needs(digest) for site in self._keepers(machine.job)]
-        return Leads(residency, guesses=lambda: keepers)
+        return LocationHints(residency, guesses=lambda: keepers)
 
     def _publisher(self, version: ModelVersion) -> Job | None:
         """The job that has published a version, if one has."""

@@ -42,7 +42,7 @@ RESUMED_MAX = 1000
 """Missing blobs for which the last asked member is remembered; the search for any other blob starts over."""
 
 
-class Leads(Struct):
+class LocationHints(Struct):
     """What is known about the places of a file."""
 
     residency: tuple[str, ...]
@@ -69,7 +69,7 @@ class _Asked:
 
 @dataclass(slots=True)
 class _Search:
-    leads: Leads
+    leads: LocationHints
     bytes_max: int
     must_pause: Callable[[float], bool]
     tries: int = 0
@@ -105,7 +105,11 @@ class BlobSearch:
         self._emit(FetchBlob(digest, sources, bytes_max, frozenset(filter(self._is_metered, chosen))))
 
     def find(
-        self, digest: Digest, leads: Leads, bytes_max: int, must_pause: Callable[[float], bool] = lambda _: False
+        self,
+        digest: Digest,
+        leads: LocationHints,
+        bytes_max: int,
+        must_pause: Callable[[float], bool] = lambda _: False,
     ) -> None:
         """Fetch a blob from wherever it is. At a metered site, the search fails as soon as ``must_pause(now)``."""
         if digest not in self._searches:
@@ -118,7 +122,7 @@ class BlobSearch:
         """Whether a blob is being sought or fetched."""
         return digest in self._searches
 
-    def likely_holders(self, leads: Leads) -> list[SiteId]:
+    def likely_holders(self, leads: LocationHints) -> list[SiteId]:
         """``SOURCES_MAX`` living members that may have the file, the most likely first."""
         allowed = self._allowed(leads.residency)
         anybody = self._rng.sample(allowed, min(len(allowed), SOURCES_MAX))
@@ -266,7 +270,7 @@ class BlobSearch:
                 search.unasked = deque(filterfalse(self._is_metered, self._living(search.unasked)))
             self._ask_next(digest, search)
 
-    def _guesses(self, leads: Leads) -> list[SiteId]:
+    def _guesses(self, leads: LocationHints) -> list[SiteId]:
         # Whoever admits sites usually has the admin key too, and publishes there.
         return [
             *self._best(list(dict.fromkeys(leads.guesses())), PARENTS),

@@ -1,7 +1,7 @@
 """Keeps the files of each model version that is in use on the disks of two running sites.
 
 Theory of operation. Each site that has a version's files makes sure that another site has them too. It first asks the
-likely holders (``Have``). If none has them, it asks one site after the other to keep a spare copy (``SpareWanted``).
+likely holders (``Have``). If none has them, it asks one site after the other to keep a spare copy (``SpareRequest``).
 All sites ask in the same order, so that they find the copy which one of them has ordered before.
 
 A copy counts only once its site has confirmed that the files are complete, and only until that site stops, restarts or
@@ -20,7 +20,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.distribution.retention import COPIES_MIN
 from agent.logic.membership.swim import Swim
-from agent.logic.site.models.file_locations import FilePlaces
+from agent.logic.site.models.file_locations import FileLocations
 from agent.logic.site.models.member_index import MemberIndex
 from agent.logic.site.models.spare_files import SpareFiles
 from agent.logic.site.site_events_and_effects import AskSite, CallEnded
@@ -29,7 +29,7 @@ from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.mesh_calls import Declined, Have, HaveReply, Reply
-from agent.wire.spare_messages import FilesLost, SpareTaken, SpareWanted
+from agent.wire.spare_messages import FilesLost, SpareRequest, SpareTaken
 
 LOOK_S: Final = 2.0
 """Least time between two looks at all versions: members change all the time in a large cluster."""
@@ -69,7 +69,7 @@ class Shortage:
     since: float
     due_at: float
     """When the search goes on; ``NEVER`` while a call is open."""
-    calls: deque[tuple[SiteId, Have | SpareWanted]] = field(default_factory=deque)
+    calls: deque[tuple[SiteId, Have | SpareRequest]] = field(default_factory=deque)
     """What the present search has still to ask."""
     lacking: set[SiteId] = field(default_factory=set)
     """The sites that have said that they lack the files."""
@@ -89,7 +89,7 @@ class CopyRepair:
         *,
         swim: Swim,
         index: MemberIndex,
-        places: FilePlaces,
+        places: FileLocations,
         spares: SpareFiles,
         held: set[Digest],
         list_in_use: Callable[[], dict[bytes, ModelVersion]],
@@ -164,7 +164,7 @@ class CopyRepair:
             holders.pop(sender, None)
         self._look_by(now)
 
-    def answer(self, sender: SiteId, wanted: SpareWanted, now: float) -> SpareTaken | Declined:
+    def answer(self, sender: SiteId, wanted: SpareRequest, now: float) -> SpareTaken | Declined:
         """Take a spare copy if this site's own catalog, link and disk allow it."""
         self._read_catalog()
         key = model_key(wanted.model, wanted.version)
@@ -273,7 +273,7 @@ class CopyRepair:
             # A metered site is asked once. If it gets the files later, it calls by itself.
             if not (self._is_metered(site) and site in shortage.lacking):
                 shortage.calls.append((site, Have(version.blobs)))
-        shortage.calls.extend((site, SpareWanted(version.name, version.version)) for site in keepers)
+        shortage.calls.extend((site, SpareRequest(version.name, version.version)) for site in keepers)
         shortage.refusals = {site: shortage.refusals[site] for site in keepers if site in shortage.refusals}
         shortage.waits_because = ""
 
@@ -286,12 +286,12 @@ class CopyRepair:
                 shortage.calls.popleft()
                 shortage.fetcher = None
                 continue
-            if isinstance(call, SpareWanted) and site != shortage.fetcher:
+            if isinstance(call, SpareRequest) and site != shortage.fetcher:
                 shortage.waits_because = self._why_no_upload(holders, now)
                 if shortage.waits_because:
                     break
             shortage.due_at = NEVER
-            if site == self._swim.record.site and isinstance(call, SpareWanted):
+            if site == self._swim.record.site and isinstance(call, SpareRequest):
                 self._answered(key, shortage, record.boot_epoch, self.answer(site, call, now), now)
             else:
                 self._open_calls += 1
@@ -335,7 +335,7 @@ class CopyRepair:
         if is_complete and site != self._swim.record.site:
             valid_s = METERED_RECHECK_S if self._swim.is_metered or self._is_metered(site) else RECHECK_S
             self._confirmed[key][site] = _Confirmation(boot_epoch, now + valid_s)
-        elif isinstance(call, SpareWanted):
+        elif isinstance(call, SpareRequest):
             shortage.refusals[site] = reply.reason if isinstance(reply, Declined) else "it does not respond"
         elif reply is not None:
             shortage.lacking.add(site)

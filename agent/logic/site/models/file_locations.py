@@ -11,7 +11,7 @@ from agent.logic.identity.claims import Claims
 from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.member_addresses import is_hidden, is_reachable
 from agent.logic.membership.swim import Swim
-from agent.logic.site.models.blob_location_hints import BlobLeads
+from agent.logic.site.models.blob_location_hints import BlobLocationHints
 from agent.logic.site.models.trained_versions import DeployedCatalog
 from agent.logic.site.models.version_selection import ModelVersions
 from agent.wire.capability_levels import Capability, supports
@@ -23,7 +23,7 @@ TIER_ORDER: Final = {"core": 0, "regional": 1}
 """Cores have the largest disks and the best links."""
 
 
-class FilePlaces:
+class FileLocations:
     """Reads catalog and members; changes nothing."""
 
     def __init__(
@@ -33,7 +33,7 @@ class FilePlaces:
         identities: KnownIdentities,
         versions: ModelVersions,
         deployed: DeployedCatalog,
-        leads: BlobLeads,
+        leads: BlobLocationHints,
     ) -> None:
         self._own_place = place_of(claims)
         self._swim = swim

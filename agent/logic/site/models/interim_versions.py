@@ -23,7 +23,7 @@ MEMORY_SHARE = 0.5
 _OUT_OF_MEMORY = ("memory", "bad_alloc")
 
 
-class StandIns:
+class InterimVersions:
     """Remembers the last version of each model that has answered here, and says which of them are needed."""
 
     def __init__(self, stored: Iterable[ModelVersion], models: SiteModels, memory_bytes: int) -> None:

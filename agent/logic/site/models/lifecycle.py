@@ -16,7 +16,14 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state.events import ReadBlob
 from agent.logic.serving.named.model_names import load_version
 from agent.logic.site.code_permission import CodePermission
-from agent.logic.site.site_events_and_effects import Judged, LoadModel, Noted, Persist, SiteEffect, UnloadModel
+from agent.logic.site.site_events_and_effects import (
+    AccuracyRequirement,
+    LoadModel,
+    LogMessage,
+    Persist,
+    SiteEffect,
+    UnloadModel,
+)
 from agent.logic.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import BEING_FETCHED, BEING_LOADED, BEING_READ, model_key
@@ -68,7 +75,7 @@ class ModelState:
     """It is failing, and no request is due as its trial."""
     is_forbidden: bool = False
     """It is code that the operator has not allowed here."""
-    judged: Judged | None = None
+    judged: AccuracyRequirement | None = None
     """The accuracy that the version had to reach when it was last loaded."""
     is_measured: bool = False
     why_skipped: str = ""
@@ -118,7 +125,7 @@ class SiteModels:
         is_held: Callable[[Digest], bool],
         fetch: Callable[[ModelVersion], None],
         crashes: dict[bytes, int],
-        accuracy_required: Callable[[ModelVersion], Judged | None] = lambda _: None,
+        accuracy_required: Callable[[ModelVersion], AccuracyRequirement | None] = lambda _: None,
         permission: CodePermission | None = None,
         transfers: TransferHours = TransferHours(),  # noqa: B008 - immutable
     ) -> None:
@@ -134,9 +141,9 @@ class SiteModels:
         """Models without which a restored site's streams are blind; they do not wait either."""
         self.permission = permission or CodePermission({}, lambda _: None)
         self._accuracy_required = accuracy_required
-        self.find_accuracy_obstacle: Callable[[ModelVersion, Judged], str] = lambda _version, _judged: ""
+        self.find_accuracy_obstacle: Callable[[ModelVersion, AccuracyRequirement], str] = lambda _version, _judged: ""
         """Why this site's settings do not let it measure a version; empty if they do."""
-        self._skipped: dict[str, tuple[str, Judged | None, str]] = {}
+        self._skipped: dict[str, tuple[str, AccuracyRequirement | None, str]] = {}
         """For each model, the last version whose measurement was skipped, the terms and why. It outlasts unloading."""
         self._is_held, self._fetch, self._crashes = is_held, fetch, crashes
         self._has_worker = False
@@ -246,7 +253,7 @@ class SiteModels:
             item.is_forbidden = bool(refusal)
             if refusal or fault:
                 item.stage, item.reason = "refused", refusal or fault or ""
-                return [Noted(f"model {name} is not served here: {item.reason}")]
+                return [LogMessage(f"model {name} is not served here: {item.reason}")]
             if fault is None:
                 item.reason = BEING_READ
                 return []
@@ -408,7 +415,7 @@ class SiteModels:
         item.stage, item.reason = "ready", item.reason if item.is_damaged else ""
         item.providers, item.metadata, item.service_us = providers, metadata, service_us
         version = item.version
-        return [Noted(f"model {version.name}:{version.version} is ready on {providers[0]}")]
+        return [LogMessage(f"model {version.name}:{version.version} is ready on {providers[0]}")]
 
     def delayed(self, key: bytes, reason: str, metadata: str = "") -> None:
         """A model has to wait for another one that its code calls, or for the server that has it."""
@@ -437,7 +444,7 @@ class SiteModels:
                 effects.append(UnloadModel(key))
         else:
             item.stage, item.reason = "refused", reason
-        effects.append(Noted(f"model {name}: {reason}", is_warning=True))
+        effects.append(LogMessage(f"model {name}: {reason}", is_warning=True))
         return effects
 
     def release(self, key: bytes, now: float) -> list[SiteEffect]:

@@ -40,7 +40,7 @@ class _Entry(Struct):
 _NOBODY = _Entry()
 
 
-class MemberNews(Struct):
+class MemberChanges(Struct):
     """What the changed members mean for this site."""
 
     is_for_rollouts: bool
@@ -172,14 +172,14 @@ class MemberIndex:
             self.fitness_changes += 1
             self._is_for_replicas = True
 
-    def take_news(self) -> MemberNews:
+    def take_news(self) -> MemberChanges:
         """What has changed since the last call."""
         if len(self._entries) > len(self._members):  # revoked members go without an event
             for site in self._entries.keys() - self._members.keys():
                 self.update(site)
         if (own := _fitness(self._swim.record)) != self._own_fitness:
             self._own_fitness, self._is_for_replicas = own, True
-        news = MemberNews(self._is_for_rollouts, self._is_for_replicas, self._is_first_or_last)
+        news = MemberChanges(self._is_for_rollouts, self._is_for_replicas, self._is_first_or_last)
         self._is_for_rollouts = self._is_for_replicas = self._is_first_or_last = False
         return news
 

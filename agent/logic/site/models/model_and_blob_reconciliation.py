@@ -33,11 +33,11 @@ from agent.logic.site.model_load_overrides import (
     find_versions,
 )
 from agent.logic.site.models.blob_labels import BlobLabels
-from agent.logic.site.models.blob_location_hints import BlobLeads
+from agent.logic.site.models.blob_location_hints import BlobLocationHints
 from agent.logic.site.models.blob_search import BlobSearch
 from agent.logic.site.models.copy_repair import CopyRepair
-from agent.logic.site.models.file_locations import FilePlaces
-from agent.logic.site.models.interim_versions import StandIns
+from agent.logic.site.models.file_locations import FileLocations
+from agent.logic.site.models.interim_versions import InterimVersions
 from agent.logic.site.models.lifecycle import SiteModels
 from agent.logic.site.models.member_index import MemberIndex
 from agent.logic.site.models.rollouts import Rollouts
@@ -47,12 +47,12 @@ from agent.logic.site.models.trained_versions import DeployedCatalog, Published,
 from agent.logic.site.models.version_selection import ModelVersions
 from agent.logic.site.restored_state import SiteCapabilities
 from agent.logic.site.site_events_and_effects import (
+    AccuracyRequirement,
     AskSite,
     GatewayChanged,
-    Judged,
     LoadMeasured,
+    LogMessage,
     ModelOverridden,
-    Noted,
     PauseFetch,
     Persist,
     Resolved,
@@ -152,7 +152,7 @@ class SiteBlobs:
             abilities,
             self.rollouts,
             self.index,
-            StandIns(last_served, self.site_models, abilities.memory_bytes),
+            InterimVersions(last_served, self.site_models, abilities.memory_bytes),
             lambda: settings().sources,
         )
         host = ScalingHost(
@@ -174,7 +174,7 @@ class SiteBlobs:
         )
         self._use_placement(scaling(host, now))
         self.search = BlobSearch(swim, identities, rng, emit, ask)
-        self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)
+        self.leads = BlobLocationHints(catalog, swim, identities, site_jobs, self.versions)
         self.spare_files = SpareFiles(
             spare_files,
             held,
@@ -183,7 +183,7 @@ class SiteBlobs:
             self._fetch_spare,
             emit,
         )
-        self.file_places = FilePlaces(claims, swim, identities, self.versions, deployed, self.leads)
+        self.file_places = FileLocations(claims, swim, identities, self.versions, deployed, self.leads)
         self.copy_repair = CopyRepair(
             swim=swim,
             index=self.index,
@@ -266,11 +266,11 @@ class SiteBlobs:
             state = part.state
             is_comparing = part.comparison and state.stage is Stage.UNABLE  # which is no trouble
             if part.why_held and model not in held:
-                self._emit(Noted(f"rollout of {part.version} waits: {part.why_held}"))
+                self._emit(LogMessage(f"rollout of {part.version} waits: {part.why_held}"))
             elif before.get(model, RolloutState()) != state and not is_comparing:
                 why = f": {state.reason}" if state.reason else ""
                 text = f"rollout of {part.version}: this site is {state.stage.name.lower()}{why}"
-                self._emit(Noted(text, state.stage in GONE_BACK))
+                self._emit(LogMessage(text, state.stage in GONE_BACK))
         return bool(writes)
 
     def members_changed(self, now: float) -> None:
@@ -443,7 +443,7 @@ class SiteBlobs:
             writes = self.overrides.unload(decided)
         if writes:
             self._emit(Persist(tuple(writes)))
-        self._emit(Noted(f"model {decided.reference} is {decided}"))
+        self._emit(LogMessage(f"model {decided.reference} is {decided}"))
         self.update_models(now)
         self._emit(Resolved(event.token, ("",)))
 
@@ -533,7 +533,7 @@ class SiteBlobs:
             self.damaged_here.add(digest)
             self.copy_repair.file_changed(digest, now)
             text = f"blob {short(digest)} is damaged on this site's disk"
-            self._emit(Noted(text, is_warning=True))
+            self._emit(LogMessage(text, is_warning=True))
             if self.site_models.damaged(digest):
                 for effect in self.site_models.advance(now):
                     self._emit(effect)
@@ -624,7 +624,7 @@ class SiteBlobs:
                 self.labels[digest] = version.residency
                 self._emit(GatewayChanged())
 
-    def _accuracy_required(self, version: ModelVersion) -> Judged | None:
+    def _accuracy_required(self, version: ModelVersion) -> AccuracyRequirement | None:
         """The accuracy that a version must reach by its rollout; None if none is required."""
         body = self.rollouts.deployed.deployment(version.name)
         if body is None or body.rollout is None or not body.is_active:
@@ -636,15 +636,15 @@ class SiteBlobs:
             return None
         return self.plan_accuracy_test(version, terms)
 
-    def plan_accuracy_test(self, version: ModelVersion, terms: Rollout) -> Judged:
+    def plan_accuracy_test(self, version: ModelVersion, terms: Rollout) -> AccuracyRequirement:
         """Return how this site would measure a version under these terms."""
         if not terms.target:
-            return Judged(terms.holdout, terms.accuracy_min)
+            return AccuracyRequirement(terms.holdout, terms.accuracy_min)
         permission = self.site_models.permission
         # A Python model under a job's name and version needs an approval of its own.
         loads = {} if version.kind.needs_approval else load_versions(self._catalog, self._site_jobs)
         load = loads.get((version.name, version.version))
-        return Judged(
+        return AccuracyRequirement(
             terms.holdout,
             terms.accuracy_min,
             terms.target,

@@ -6,7 +6,7 @@ from typing import Final
 
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.ids import Digest, SiteId
-from agent.logic.site.site_events_and_effects import Noted, Persist, SiteEffect
+from agent.logic.site.site_events_and_effects import LogMessage, Persist, SiteEffect
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.mesh_calls import Declined
 from agent.wire.spare_messages import SpareTaken
@@ -63,7 +63,7 @@ class SpareFiles:
                 self._emit(Persist(tuple(Delete("meta", (SPARE_KEY + digest.hex(),)) for digest in sorted(ended))))
 
     def take(self, key: bytes, sender: SiteId, now: float) -> SpareTaken | Declined:
-        """Answer ``SpareWanted`` for a version in use whose files are allowed here, and are incomplete."""
+        """Answer ``SpareRequest`` for a version in use whose files are allowed here, and are incomplete."""
         version = self._in_use[key]
         if reason := self._failures.pop(key, ""):
             return Declined(reason)
@@ -77,7 +77,7 @@ class SpareFiles:
             self.digests.update(missing)
             rows = (Put("meta", {"key": SPARE_KEY + digest.hex(), "value": digest}) for digest in missing)
             self._emit(Persist(tuple(rows)))
-            self._emit(Noted(f"this site keeps a spare copy of model {version.name}:{version.version}"))
+            self._emit(LogMessage(f"this site keeps a spare copy of model {version.name}:{version.version}"))
         self._taken[key] = version, sender
         self.fetch_next()
         return SpareTaken(is_complete=False)

@@ -10,9 +10,9 @@ from dataclasses import replace
 
 from agent.logic.catalog.catalog import Catalog
 from agent.logic.catalog.deployment_site_matching import (
-    Abilities,
     Placement,
     PlacementCandidate,
+    SiteResources,
     lacking_software,
     place_of,
     placements,
@@ -24,7 +24,7 @@ from agent.logic.serving.named.model_names import needs_code
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.model_load_overrides import ModelOverrides
 from agent.logic.site.models.handovers import Handovers, Move
-from agent.logic.site.models.interim_versions import StandIns
+from agent.logic.site.models.interim_versions import InterimVersions
 from agent.logic.site.models.lifecycle import SiteModels
 from agent.logic.site.models.member_index import MemberIndex
 from agent.logic.site.models.replica_shortlists import ReplicaShortlists
@@ -55,10 +55,10 @@ class ModelVersions:
         swim: Swim,
         overrides: ModelOverrides,
         identities: KnownIdentities,
-        abilities: Abilities,
+        abilities: SiteResources,
         rollouts: Rollouts,
         index: MemberIndex,
-        stand_ins: StandIns,
+        stand_ins: InterimVersions,
         sources: Callable[[], Collection[str]],
     ) -> None:
         """``claims`` are those of this site's certificate. ``sources``: the names of its cameras and sensors."""

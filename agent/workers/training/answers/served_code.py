@@ -51,7 +51,7 @@ def reply(
     image: bytes = b"",
     answered: bytes = b"",
 ) -> bytes:
-    """Answer ``agent.logic.serving.named.input_conversion.Question.for_code``.
+    """Answer ``agent.logic.serving.named.input_conversion.NamedInput.for_code``.
 
     ``function`` returns what the code defines under a name. ``run`` calls what runs the code, and reports its errors.
 

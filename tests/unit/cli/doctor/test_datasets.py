@@ -5,7 +5,7 @@ import pytest
 
 from agent.cli.doctor.datasets import dataset_finding
 from agent.cli.doctor.findings import Finding, guarded
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.features.learning.drivers.sample_store import SampleStore
 
 pytestmark = pytest.mark.process
@@ -16,7 +16,7 @@ def look(tmp_path: Path):
     def found(content: str, **settings: object) -> Finding:
         path = tmp_path / "visits.csv"
         path.write_text(content)
-        bound = DatasetPart(path=path, **settings)
+        bound = DatasetSection(path=path, **settings)
         return guarded("dataset visits", lambda: dataset_finding("visits", bound, tmp_path / "samples"))
 
     return found
@@ -56,7 +56,7 @@ def test_required_cases_that_are_not_there_are_a_problem_before_any_candidate_co
 
 def look_at_cases(folder, text, **settings) -> Finding:
     (cases := folder / "cases.csv").write_text(text)
-    bound = DatasetPart(path=folder / "visits" / "labelled", collect="risk", required_cases=cases, **settings)
+    bound = DatasetSection(path=folder / "visits" / "labelled", collect="risk", required_cases=cases, **settings)
     return dataset_finding("visits", bound, folder)
 
 

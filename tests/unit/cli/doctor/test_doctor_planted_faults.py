@@ -22,7 +22,7 @@ import psutil
 import pytest
 
 from agent.cli.doctor import machine, site_offline
-from agent.config.sections.network import ListenPart
+from agent.config.sections.network import ListenSection
 from agent.daemon.core.reachability import clock_check, obstacles
 from agent.daemon.health import limit_usage
 from agent.daemon.health.doctor import AdminDoctor
@@ -32,14 +32,14 @@ from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.loading import AdminModels
 from agent.daemon.trust import removed_key_checks
 from agent.daemon.trust.log_commands import AdminTrust
-from agent.drivers.mesh.home_relay_connections import HomeConnections
-from agent.drivers.mesh.relay_server import RelayPlaces
+from agent.drivers.mesh.home_relay_connections import HomeRelayConnections
+from agent.drivers.mesh.relay_server import RelaySlots
 from agent.drivers.system.extras import install_advice
 from agent.logic.identity.trust_log_signing import sign_revocation
 from agent.logic.membership.events import SendGossip
 from agent.logic.serving.token_store import TokenStore
 from agent.logic.site.site_events_and_effects import SiteEffect, TrustSubmitted, WallClock
-from agent.wire.membership_records import Closed
+from agent.wire.membership_records import InboundBlock
 from tests.unit.logic.site.sites_of_one_cluster import NOW, OFFSET_S, Node, World, deployment, model
 
 if TYPE_CHECKING:
@@ -80,19 +80,19 @@ class Bench:
         for other in others:
             world.meet(self.node, other)
         world.run(60)
-        operations = doctor_of(world, self.node, ListenPart(**self.listen))
+        operations = doctor_of(world, self.node, ListenSection(**self.listen))
         self.canned.doctor = operations.doctor  # type: ignore[method-assign]
         return self.node
 
 
-def doctor_of(world: World, node: Node, listen: ListenPart) -> AdminDoctor:
+def doctor_of(world: World, node: Node, listen: ListenSection) -> AdminDoctor:
     """The agent's doctor, with the checks that need neither processes nor a disk."""
     site = node.site
     site.gossip_paths.versions = frozenset((4,))
     driver: Any = SimpleNamespace(site=site)
     unused: Any = SimpleNamespace(traffic=None, trouble="")
     links: Any = SimpleNamespace(
-        homes=HomeConnections(set(), 1), places=RelayPlaces(site.planner, 4), home_failures={}, proxy=None
+        homes=HomeRelayConnections(set(), 1), places=RelaySlots(site.planner, 4), home_failures={}, proxy=None
     )
     network = AdminNetwork(site, links)
     return AdminDoctor(
@@ -152,7 +152,7 @@ def taken_port(bench: Bench, kind: socket.SocketKind, key: str) -> None:
 def closed_for_tcp(bench: Bench) -> None:
     world = World()
     inbound = bench.start(world).site.inbound
-    inbound._changed(Closed.MESH | Closed.DATA, world.now)
+    inbound._changed(InboundBlock.MESH | InboundBlock.DATA, world.now)
 
 
 def closed_for_udp(bench: Bench) -> None:

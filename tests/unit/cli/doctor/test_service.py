@@ -13,7 +13,7 @@ from agent.cli.doctor.findings import Finding
 from agent.cli.doctor.service import Unit, service, service_findings, unit_of
 from agent.cli.shared.last_failure_file import keep_failure
 from agent.config.read import parse
-from agent.config.sections.site import SitePart
+from agent.config.sections.site import SiteSection
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError
 
@@ -29,7 +29,7 @@ SHOWN = {
 
 @pytest.fixture
 def settings(tmp_path: Path) -> SiteSettings:
-    return SiteSettings(site=SitePart(state_dir=tmp_path))
+    return SiteSettings(site=SiteSection(state_dir=tmp_path))
 
 
 def findings(settings: SiteSettings, *, is_running: bool = False) -> dict[str, Finding]:

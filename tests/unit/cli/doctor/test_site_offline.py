@@ -12,13 +12,13 @@ import pytest
 
 from agent.cli.doctor import site_offline
 from agent.cli.doctor.findings import Finding
-from agent.config.address_detection import Announced
+from agent.config.address_detection import AnnouncedAddress
 from agent.config.announced_addresses import AddressPlan
 from agent.config.read import load
-from agent.config.sections.datasets import DatasetPart
-from agent.config.sections.monitoring import TracingPart
-from agent.config.sections.network import ListenPart
-from agent.config.sections.serving import ServingPart
+from agent.config.sections.datasets import DatasetSection
+from agent.config.sections.monitoring import TracingSection
+from agent.config.sections.network import ListenSection
+from agent.config.sections.serving import ServingSection
 from agent.config.settings import SiteSettings
 from agent.drivers.system.extras import install_advice
 
@@ -36,7 +36,7 @@ def settings(founded: Path, tmp_path: Path) -> SiteSettings:
     """Settings of a copy of the founded site, on free ports, that a test may damage."""
     found = load(founded)
     shutil.copytree(found.state_dir, tmp_path / "state")
-    listen = ListenPart(
+    listen = ListenSection(
         http_port=free_port(),
         grpc_port=free_port(),
         metrics_port=free_port(),
@@ -144,7 +144,7 @@ def test_a_port_that_is_taken_is_named(settings: SiteSettings, look: Look, kind:
 
 
 def test_slots_larger_than_memory_are_a_problem(settings: SiteSettings, look: Look) -> None:
-    greedy = replace(settings, serving=ServingPart(slots=256, request_bytes_max=256 << 20))
+    greedy = replace(settings, serving=ServingSection(slots=256, request_bytes_max=256 << 20))
     found = look(greedy)["memory"]
     assert found.ok == ("64.0 GiB" not in found.evidence)
 
@@ -157,9 +157,9 @@ def test_datasets_are_looked_for(settings: SiteSettings, look: Look, tmp_path: P
     bound = replace(
         settings,
         datasets={
-            "mnist": DatasetPart(path=tmp_path / "data"),
-            "gone": DatasetPart(path=tmp_path / "gone"),
-            "other": DatasetPart(path=tmp_path / "other"),
+            "mnist": DatasetSection(path=tmp_path / "data"),
+            "gone": DatasetSection(path=tmp_path / "gone"),
+            "other": DatasetSection(path=tmp_path / "other"),
         },
     )
     found = look(bound)
@@ -198,14 +198,16 @@ def test_spans_without_their_packages_are_a_problem(
     settings: SiteSettings, look: Look, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert "tracing" not in look(settings)
-    settings = replace(settings, tracing=TracingPart("http://127.0.0.1:4318"))
+    settings = replace(settings, tracing=TracingSection("http://127.0.0.1:4318"))
     assert look(settings)["tracing"].evidence == "spans go to http://127.0.0.1:4318"
     monkeypatch.setattr(site_offline, "version_of", lambda _: None)
     assert install_advice("tracing") in look(settings)["tracing"].mend
 
 
 def test_a_private_mesh_host_that_the_machine_lacks_may_be_a_mistake(settings, look, monkeypatch):
-    monkeypatch.setattr(AddressPlan, "own", lambda _: Announced("192.168.1.20", "the default route", ("0.0.0.0", "::")))
+    monkeypatch.setattr(
+        AddressPlan, "own", lambda _: AnnouncedAddress("192.168.1.20", "the default route", ("0.0.0.0", "::"))
+    )
     moved = replace(settings, listen=replace(settings.listen, mesh_host="172.31.254.253"))
     assert "172.31.254.253:" in look(moved)["announced address"].evidence
     assert "correct [listen] mesh_host" in look(moved)["announced address"].mend

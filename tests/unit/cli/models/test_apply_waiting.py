@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from agent.cli.models import absent_sites, apply_waiting
-from agent.cli.models.push_waiting import Patience
+from agent.cli.models.push_waiting import WaitTimeouts
 from agent.cli.parser import parse
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.reporting import CommandReporter
@@ -30,7 +30,7 @@ def wait(monkeypatch, row, **terms):
     client = Mock(get=Mock(return_value={"rollouts": [RUNNING | row], "members": []}))
     client.post.return_value = {"plans": [{"expected": ["shop"]}]}
     caller = Caller(lambda: client, Mock(), CommandReporter(is_json=False))
-    apply_waiting.wait_for_deployments(caller, ["m"], Patience(0, allows_paused=False, advice=""))
+    apply_waiting.wait_for_deployments(caller, ["m"], WaitTimeouts(0, allows_paused=False, advice=""))
 
 
 def test_a_timeout_names_the_condition_that_the_rollout_waits_for(monkeypatch):
@@ -63,9 +63,9 @@ def test_waiting_outlasts_a_restart_of_the_site_and_a_timeout_says_that_the_file
     monkeypatch.setattr(apply_waiting, "POLL_S", 0.0)
     monkeypatch.setattr(apply_waiting, "_wait_for_model", Mock(side_effect=[down, False, True, down]))
     caller = Caller(Mock(), Mock(), CommandReporter(is_json=False))
-    apply_waiting.wait_for_deployments(caller, ["m"], Patience(60, allows_paused=False, advice=""))
+    apply_waiting.wait_for_deployments(caller, ["m"], WaitTimeouts(60, allows_paused=False, advice=""))
     with pytest.raises(Unreachable, match="the file was applied"):
-        apply_waiting.wait_for_deployments(caller, ["m"], Patience(0, allows_paused=False, advice=""))
+        apply_waiting.wait_for_deployments(caller, ["m"], WaitTimeouts(0, allows_paused=False, advice=""))
 
 
 def test_a_timeout_without_wait_is_refused():

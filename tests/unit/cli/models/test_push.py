@@ -513,7 +513,7 @@ def test_a_repeated_push_believes_a_site_rather_than_older_gossip_about_it(canne
 
     monkeypatch.setattr(AdminClient, "get", get_with_reason)
     monkeypatch.setattr(
-        model_push, "Patience", lambda *terms, **_: push_waiting.Patience(*terms, may_return_files=True)
+        model_push, "WaitTimeouts", lambda *terms, **_: push_waiting.WaitTimeouts(*terms, may_return_files=True)
     )
     canned.model_states = [("refused", "")] * 3 + [("ready", "")]
     assert push().code == code

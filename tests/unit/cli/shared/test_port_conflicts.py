@@ -4,12 +4,12 @@ import socket
 from dataclasses import replace
 
 from agent.cli.shared import port_conflicts
-from agent.config.sections.network import ListenPart, NetworkPart
+from agent.config.sections.network import ListenSection, NetworkSection
 from agent.config.settings import SiteSettings
 
 
 def settings(**more: object) -> SiteSettings:
-    listen = ListenPart(
+    listen = ListenSection(
         http_host="127.0.62.1",
         mesh_host="127.0.62.1",
         http_port=18_100,
@@ -42,7 +42,7 @@ def test_an_address_that_this_machine_lacks_is_a_trouble() -> None:
 
 
 def test_a_site_without_inbound_connections_needs_no_mesh_port():
-    hidden = replace(settings(), network=NetworkPart(inbound=False))
+    hidden = replace(settings(), network=NetworkSection(inbound=False))
     assert [listener.purpose for listener in port_conflicts.listened(hidden) if "mesh" in listener.purpose] == []
     with socket.create_server(("127.0.62.1", hidden.listen.mesh_port)):
         assert port_conflicts.troubles(hidden) == []

@@ -10,7 +10,7 @@ import pytest
 from agent.cli.shared import service_user
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.service_user import adopt
-from agent.config.sections.site import SitePart
+from agent.config.sections.site import SiteSection
 from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
 from agent.drivers.system.python_command import SOURCE_ROOT
@@ -22,7 +22,7 @@ def settings(folder: Path) -> SiteSettings:
     (folder / "identity" / "operator").mkdir(parents=True)
     (folder / "identity" / "operator" / "root.key").write_text("x")
     (folder / "atoll.db").write_text("x")
-    return SiteSettings(site=SitePart(state_dir=folder))
+    return SiteSettings(site=SiteSection(state_dir=folder))
 
 
 @pytest.mark.root

@@ -16,7 +16,7 @@ import pytest
 from agent.cli.site import join as joining
 from agent.cli.site import join_client
 from agent.cli.site.environment_proxy import VARIABLES
-from agent.cli.site.join_client import Route, Ways
+from agent.cli.site.join_client import ConnectOptions, Route
 from agent.config.read import load
 from agent.drivers.database.store import Store
 from agent.drivers.mesh import mdns
@@ -372,7 +372,7 @@ def admitted(
 
     keys = keystore.prepare_join(folder / "identity")
     try:
-        return joining.admit(token, keys, 5.0, Ways(browse=look)), looks
+        return joining.admit(token, keys, 5.0, ConnectOptions(browse=look)), looks
     except (Refused, Unreachable) as error:
         return error, looks
 
@@ -415,10 +415,10 @@ def test_the_issuers_own_refusal_ends_the_search(listening: Issuer, tmp_path: Pa
     dead, here = ("127.0.0.1", free_port()), ("127.0.0.1", listening.port)
     token = decode_token(listening.token(seeds=(dead,)))
     first = keystore.prepare_join(tmp_path / "first")
-    joining.admit(token, first, 5.0, Ways(browse=lambda: (here,)))
+    joining.admit(token, first, 5.0, ConnectOptions(browse=lambda: (here,)))
     second = keystore.prepare_join(tmp_path / "second")
     with pytest.raises(Refused, match="the token was used already"):
-        joining.admit(token, second, 5.0, Ways(browse=lambda: (here, here)))
+        joining.admit(token, second, 5.0, ConnectOptions(browse=lambda: (here, here)))
     assert listening.requests == 2
 
 
@@ -490,7 +490,7 @@ def test_a_slow_address_gets_the_rest_of_its_time_after_the_others(listening, tm
 
     monkeypatch.setattr(join_client, "connect_blocking", slowly)
     token = decode_token(listening.token(seeds=(slow, dead)))
-    joining.admit(token, keystore.prepare_join(tmp_path / "identity"), 30.0, Ways())
+    joining.admit(token, keystore.prepare_join(tmp_path / "identity"), 30.0, ConnectOptions())
     assert tried == [(slow, 5.0), (dead, 5.0), (slow, 25.0)]
 
 

@@ -57,7 +57,7 @@ async def test_after_an_admin_has_accepted_a_restored_log_nobody_objects() -> No
     mesh.witness = made(WITNESS, RESTORED, mesh, log)
     restored = made(RESTORED, WITNESS, mesh, log)
     before = sign_head(RESTORED, 10, b"x" * 32, 1, Notary(RESTORED))
-    await mesh.call(WITNESS, None, mesh_calls.Testify(before), 1.0)
+    await mesh.call(WITNESS, None, mesh_calls.WitnessRequest(before), 1.0)
     await restored.tell_now()
     assert "ended at entry 10 before and ends at 4 now" in restored.objections[WITNESS]
     assert mesh.witness.alarm_of(RESTORED)
@@ -120,7 +120,7 @@ async def test_the_alarm_about_a_site_is_no_problem_once_new_keys_have_replaced_
     witness._site.identities.retired = lambda: replaced
     for at_ms, sequence in enumerate((10, 4), 1):
         head = sign_head(RESTORED, sequence, b"x" * 32, at_ms, Notary(RESTORED))
-        await mesh.call(WITNESS, None, mesh_calls.Testify(head), 1.0)
+        await mesh.call(WITNESS, None, mesh_calls.WitnessRequest(head), 1.0)
     assert witness.reasons()
     replaced.add(RESTORED)
     assert not witness.reasons()

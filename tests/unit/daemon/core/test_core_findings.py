@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from agent.daemon.api.data_provenance import no_data
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.health import doctor, status
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.status import reasons_of
@@ -36,21 +36,25 @@ async def test_a_new_finding_reaches_every_reader_and_follows_the_released_ones(
             "result": "failed",
         },
     ]
-    assert reasons_of(findings(Reader.STATUS)) == ["the clock here is 45 s ahead", CAMERA.evidence]
-    assert cause_of(findings(Reader.ALERTS)[0]).key == "camera streams"
+    assert reasons_of(findings(Audience.STATUS)) == ["the clock here is 45 s ahead", CAMERA.evidence]
+    assert cause_of(findings(Audience.ALERTS)[0]).key == "camera streams"
 
 
 def test_a_finding_reaches_only_its_readers() -> None:
-    found = Finding("restart", "advice", "settings wait", "restart", readers=~Reader.ALERTS)
+    found = Finding("restart", "advice", "settings wait", "restart", readers=~Audience.ALERTS)
     findings = findings_of(Feature(checks=[no_data(lambda: [found])]))
-    assert [findings(reader) for reader in (Reader.DOCTOR, Reader.STATUS, Reader.ALERTS)] == [[found], [found], []]
+    assert [findings(reader) for reader in (Audience.DOCTOR, Audience.STATUS, Audience.ALERTS)] == [
+        [found],
+        [found],
+        [],
+    ]
 
 
 def test_the_status_does_not_run_slow_checks() -> None:
     runs = []
     findings = findings_of(Feature(slow_checks=[no_data(lambda: runs.append(CAMERA) or [CAMERA])]))
-    assert (findings(Reader.STATUS), runs) == ([], [])
-    assert findings(Reader.DOCTOR) == findings(Reader.ALERTS) == [CAMERA]
+    assert (findings(Audience.STATUS), runs) == ([], [])
+    assert findings(Audience.DOCTOR) == findings(Audience.ALERTS) == [CAMERA]
 
 
 def test_the_status_gives_a_reason_once() -> None:

@@ -15,12 +15,12 @@ from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core import dormant_feature
 from agent.daemon.core.dormant_feature import WAKE, Dormant, DormantFeature
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.holdings import Change
 from agent.daemon.core.lifecycle import Lifecycle
-from agent.daemon.core.witness_records import NotePart
+from agent.daemon.core.witness_records import RecordContributor
 from agent.foundation.errors import Busy, Withheld
-from agent.wire.backup_messages import BackupsWanted
+from agent.wire.backup_messages import BackupsRequest
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.stream import Stream
 from agent.wire.mesh_calls import Declined, Done, Have
@@ -36,7 +36,7 @@ DORMANT = Dormant(
     stored_keys=["toy"],
     routes=[PageRoute("viewer", web.get("/1/toy", WAKE))],
     questions=[LAST_BACKUP],
-    calls=[BackupsWanted],
+    calls=[BackupsRequest],
     documents=[Stream],
     holdings=[TOTALS],
     login_servers=["page"],
@@ -69,7 +69,7 @@ def wire_toy(core):
         documents={Stream: lambda: note("document")},
         holdings={TOTALS: lambda *_: ["door"]},
         login_servers={"page": noting("login")},
-        note_parts=[NotePart("toy", noting("read"), noting("merged"))],
+        note_parts=[RecordContributor("toy", noting("read"), noting("merged"))],
         slow_checks=[no_data(lambda: [BUSY])],
         metrics=[no_data(lambda: "busy\n")],
         resume=noting("resumed"),
@@ -100,7 +100,7 @@ def get_toy(core):
 async def test_looking_at_a_site_wakes_nothing(core):
     toy = await add_toy(core)
     assert await core.status() == {}
-    assert (core.findings(Reader.STATUS), core.findings(Reader.DOCTOR), core.metrics()) == ([], [IDLE], "idle\n")
+    assert (core.findings(Audience.STATUS), core.findings(Audience.DOCTOR), core.metrics()) == ([], [IDLE], "idle\n")
     assert await core.holdings.find(TOTALS, b"", Change("retire")) == []
     assert await toy.note_parts[0].read() == b""
     await toy.note_parts[0].merge(b"")
@@ -115,7 +115,7 @@ async def test_looking_at_a_site_wakes_nothing(core):
     [
         (lambda core, _: get_toy(core), "route"),
         (lambda _, toy: toy.questions[0]({}, "shop"), "question"),
-        (lambda _, toy: toy.calls[0](None)(b"", BackupsWanted()), "call"),
+        (lambda _, toy: toy.calls[0](None)(b"", BackupsRequest()), "call"),
         (lambda _, toy: toy.login_servers["page"](None, None), "login"),
         (lambda _, toy: toy.note_parts[0].merge(b"x"), "merged"),
     ],
@@ -124,7 +124,7 @@ async def test_concurrent_callers_wake_it_once_and_are_all_served(core, arrive, 
     toy = await add_toy(core)
     await asyncio.gather(*(arrive(core, toy) for _ in range(3)))
     assert core.toy.log == ["wired", effect, effect, effect]
-    assert (core.findings(Reader.DOCTOR), core.metrics()) == ([BUSY], "busy\n")
+    assert (core.findings(Audience.DOCTOR), core.metrics()) == ([BUSY], "busy\n")
 
 
 async def test_a_document_reaches_it_before_anything_else_happens(core):
@@ -138,7 +138,7 @@ async def test_a_document_reaches_it_before_anything_else_happens(core):
     [
         lambda core, toy: toy.reconfigure[0](core.settings),
         lambda _, toy: toy.documents[Deployment](),
-        lambda core, _: core.findings(Reader.ALERTS),
+        lambda core, _: core.findings(Audience.ALERTS),
     ],
 )
 async def test_it_wakes_when_it_has_come_into_use(core, look):
@@ -218,7 +218,7 @@ async def test_it_stays_dormant_once_its_turn_to_close_has_passed(core):
     core.toy.is_used = True
     toy.wake_if_used()
     toy.documents[Stream]()
-    assert await toy.calls[0](None)(b"", BackupsWanted()) == Declined("the site is stopping")
+    assert await toy.calls[0](None)(b"", BackupsRequest()) == Declined("the site is stopping")
     with pytest.raises(Busy):
         await get_toy(core)
     assert core.toy.log == []

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.daemon.core.effect_runner import SMALL_BLOB_BYTES_MAX, EffectRunner
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.datasets.labelled_residency import OUTDATED, write_marks
@@ -26,7 +26,7 @@ from agent.logic.site.site_events_and_effects import (
     CallReceived,
     FetchBlob,
     JobEventReceived,
-    Noted,
+    LogMessage,
     Resolved,
     SendReply,
     SiteEvent,
@@ -92,7 +92,7 @@ class Rig:
             mesh=cast("Any", self.mesh),
             blobs=self.blobs,
             trainers=cast("Any", self.trainers),
-            datasets={"d": DatasetPart(folder)},
+            datasets={"d": DatasetSection(folder)},
             samples_dir=folder / "samples",
             ledgers=played_ledgers({}, self.store),
         )
@@ -276,7 +276,7 @@ async def test_watchers_are_told_until_they_go(rig: Rig) -> None:
     seen: list[int] = []
     stop = rig.effect_runner.watch_jobs(lambda: seen.append(1))
     rig.effect_runner.perform(job.Progressed())
-    rig.effect_runner.perform(Noted("x"))
+    rig.effect_runner.perform(LogMessage("x"))
     stop()
     rig.effect_runner.perform(job.Progressed())
     assert seen == [1]
@@ -324,7 +324,7 @@ async def test_no_trainer_gets_samples_that_were_written_for_a_narrower_residenc
 ):
     (copy := tmp_path / "samples/d/labelled").mkdir(parents=True)
     write_marks(copy, {("DE", "FR")})
-    rig.effect_runner.datasets["d"] = DatasetPart(tmp_path / path, collect="m", residency=residency)
+    rig.effect_runner.datasets["d"] = DatasetSection(tmp_path / path, collect="m", residency=residency)
     rig.effect_runner.perform(job.Train(replace(JOB, dataset="d"), 1, await rig.blobs.put_bytes(b"base"), None))
     (ended,) = await rig.settled()
     assert reason in ended.event.reason

@@ -8,7 +8,7 @@ from agent.daemon.core.last_run import ADDRESSES_MAX, LastRunFile
 from agent.daemon.core.startup_state_loading import JOIN_SEEDS, token_seeds
 from agent.drivers.database.store import Store
 from agent.foundation.database_write_requests import Put
-from agent.wire.membership_records import Closed, Endpoint
+from agent.wire.membership_records import Endpoint, InboundBlock
 
 ME, OTHER = bytes([250]) * 32, bytes([251]) * 32
 SEED = ("2001:db8::1", 7411)
@@ -34,7 +34,7 @@ async def test_a_new_database_gets_the_tokens_address_and_that_of_a_later_hub(tm
     file = LastRunFile(tmp_path, ME)
     await file.note_start(store, 7)
     hub = record(99)
-    await file.note_members([record(1, Closed.MESH), *map(record, range(2, 40)), hub], [hub.site])
+    await file.note_members([record(1, InboundBlock.MESH), *map(record, range(2, 40)), hub], [hub.site])
     await file.note_members([], [])
 
     await store.commit([Put("meta", {"key": JOIN_SEEDS, "value": ""})])

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from agent.config.sections.network import ListenPart
+from agent.config.sections.network import ListenSection
 from agent.daemon.core.listen_checks import host_port, require_certificate, require_free
 from agent.foundation.errors import ConfigError
 
@@ -36,7 +36,7 @@ def ports(count: int) -> list[int]:
 )
 def test_every_port_in_use_is_named_with_its_setting(kind: socket.SocketKind, which: int, key: str) -> None:
     mesh, data, http, grpc, metrics = numbers = ports(5)
-    listen = ListenPart("127.0.0.1", "auto", None, None, http, (), None, grpc, metrics, "127.0.0.1", mesh, data)
+    listen = ListenSection("127.0.0.1", "auto", None, None, http, (), None, grpc, metrics, "127.0.0.1", mesh, data)
     require_free(listen, ("127.0.0.1",))
     with socket.socket(socket.AF_INET, kind) as held:
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
@@ -49,12 +49,12 @@ def test_every_port_in_use_is_named_with_its_setting(kind: socket.SocketKind, wh
 
 
 def test_an_address_of_another_machine_is_refused() -> None:
-    listen = ListenPart("127.0.0.1", "auto", None, None, 0, (), None, 0, 0, "127.0.0.1", 0, 0)
+    listen = ListenSection("127.0.0.1", "auto", None, None, 0, (), None, 0, 0, "127.0.0.1", 0, 0)
     with pytest.raises(ConfigError, match=r"192\.0\.2\.1:0 .*mesh_port"):
         require_free(listen, ("192.0.2.1",))
 
 
 def test_a_certificate_that_cannot_be_used_stops_the_start(tmp_path) -> None:
-    listen = ListenPart(http_certificate=tmp_path / "chain", http_key=tmp_path / "key")
+    listen = ListenSection(http_certificate=tmp_path / "chain", http_key=tmp_path / "key")
     with pytest.raises(ConfigError):
         require_certificate(listen)

@@ -9,10 +9,10 @@ import pytest
 from aiohttp import web
 
 from agent.config.holding_kinds import LABELS
-from agent.daemon.api.data_provenance import Derived, answer_with, answering, encode, figures_of, no_data
+from agent.daemon.api.data_provenance import DerivedValue, answer_with, answering, encode, figures_of, no_data
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.holdings import Holdings
 from agent.daemon.core.output_filtering import for_its_role
 from agent.foundation.errors import Refused
@@ -70,10 +70,10 @@ async def test_the_askers_certificate_decides_whether_a_question_is_answered(res
 
 def test_others_cannot_tell_whether_a_warning_is_on():
     on, off = (core_with(checks=[of(FLOOR, check)]) for check in (lambda: [FALL], list))
-    assert Core.findings(on, Reader.STATUS) == []
-    assert Core.findings(on, Reader.DOCTOR) == Core.findings(off, Reader.DOCTOR) != []
+    assert Core.findings(on, Audience.STATUS) == []
+    assert Core.findings(on, Audience.DOCTOR) == Core.findings(off, Audience.DOCTOR) != []
     with answering(OPERATOR):
-        assert [finding.code for finding in Core.findings(on, Reader.DOCTOR)] == ["falls"]
+        assert [finding.code for finding in Core.findings(on, Audience.DOCTOR)] == ["falls"]
 
 
 async def test_status_and_metrics_are_withheld():
@@ -93,7 +93,7 @@ async def test_a_route_of_the_web_ui_answers_as_for_its_lowest_role():
 
 
 def test_a_derived_part_cannot_be_encoded_without_the_policy():
-    answer = {"falls": Derived(3, [FLOOR])}
+    answer = {"falls": DerivedValue(3, [FLOOR])}
     assert encode(answer) == b'{"falls":null}'
     with pytest.raises(TypeError):
         orjson.dumps(answer)

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import ClientSession, web
 
 from agent.config.read import parse
-from agent.config.sections.network import ListenPart
+from agent.config.sections.network import ListenSection
 from agent.daemon.core import persistent_listeners
 from agent.daemon.core.listen_checks import require_free
 from agent.daemon.core.persistent_listeners import HTTP
@@ -21,7 +21,7 @@ from agent.gateway.rest.http_listeners import Listener, open_listener
 
 
 @pytest.fixture
-def listen() -> Iterator[ListenPart]:
+def listen() -> Iterator[ListenSection]:
     with socket.socket() as probe:
         # It holds the port at all addresses, so that no other test is given it; it never listens.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -57,7 +57,7 @@ async def served(text: str, listening: socket.socket, shutdown: Shutdown) -> Lis
 
 
 async def test_clients_wait_for_the_next_process(
-    listen: ListenPart, manager: socket.socket, monkeypatch: pytest.MonkeyPatch
+    listen: ListenSection, manager: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shutdown_module, "LATE_S", 0.0)
     notifier = Notifier({"NOTIFY_SOCKET": manager.getsockname()})
@@ -92,7 +92,7 @@ async def test_clients_wait_for_the_next_process(
 
 
 def test_a_socket_at_another_address_is_closed(
-    listen: ListenPart, manager: socket.socket, monkeypatch: pytest.MonkeyPatch
+    listen: ListenSection, manager: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     notifier = Notifier({"NOTIFY_SOCKET": manager.getsockname()})
     first = persistent_listeners.opened(listen, notifier, HTTP)
@@ -110,7 +110,7 @@ def test_a_socket_at_another_address_is_closed(
     notifier.close()
 
 
-def test_without_systemd_it_is_opened_for_a_restart_on_request(listen: ListenPart) -> None:
+def test_without_systemd_it_is_opened_for_a_restart_on_request(listen: ListenSection) -> None:
     assert persistent_listeners.taken_over(listen) == {}
     with persistent_listeners.opened(listen, Notifier({}), HTTP) as opened:
         assert opened.getsockname() == ("127.0.0.1", listen.http_port)

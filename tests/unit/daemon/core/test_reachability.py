@@ -13,8 +13,8 @@ from agent.logic.membership.member import Member
 from agent.logic.site.mesh.blocked_port_detection import Reachability
 from agent.logic.site.mesh.connection_planning import ConnectionPlanner
 from agent.logic.site.unreachable_reason_codes import UnreachableReason
-from agent.wire.gateway_control_messages import PeerKnown, Traffic
-from agent.wire.membership_records import Closed, Endpoint, Feature, Signed, SiteRecord
+from agent.wire.gateway_control_messages import PeerHealth, Traffic
+from agent.wire.membership_records import Endpoint, Feature, InboundBlock, Signed, SiteRecord
 
 ROME = SiteId(b"r" * 32)
 WHERE = Endpoint("10.0.0.2", 7411, 7412)
@@ -48,12 +48,12 @@ def test_a_site_that_can_be_called_has_none(site: Any) -> None:
 def test_what_requests_met_comes_first(site: Any) -> None:
     site.reachability.record_call(ROME, 99.0, UnreachableReason.TIMED_OUT, "no answer")
     assert obstacles(site, TRAFFIC, 100.0) == {ROME: "TCP port 7411 does not respond"}
-    met = replace(TRAFFIC, peers=(PeerKnown(ROME, "open", 1.0, "certificate expired"),))
+    met = replace(TRAFFIC, peers=(PeerHealth(ROME, "open", 1.0, "certificate expired"),))
     assert obstacles(site, met, 100.0) == {ROME: "certificate expired"}
 
 
 def test_what_a_site_says_of_itself_counts_unless_a_call_got_through(site: Any) -> None:
-    closed = replace(RECORD, closed=int(Closed.MESH))
+    closed = replace(RECORD, closed=int(InboundBlock.MESH))
     site.members[ROME] = replace(site.members[ROME], record=closed)
     told = "other sites cannot connect to its TCP port 7411"
     assert obstacles(site, TRAFFIC, 100.0) == {ROME: told}
@@ -63,12 +63,12 @@ def test_what_a_site_says_of_itself_counts_unless_a_call_got_through(site: Any) 
 
 def test_dead_sites_are_no_matter_of_ports(site: Any) -> None:
     site.members[ROME] = replace(site.members[ROME], state="dead")
-    met = replace(TRAFFIC, peers=(PeerKnown(ROME, "open", 1.0, "no answer"),))
+    met = replace(TRAFFIC, peers=(PeerHealth(ROME, "open", 1.0, "no answer"),))
     assert obstacles(site, met, 100.0) == {}
 
 
 def test_doctor_and_status_say_what_to_do_at_both_ends(site: Any) -> None:
-    site.swim.record = replace(RECORD, closed=int(Closed.MESH), features=int(Feature.ONE_PORT))
+    site.swim.record = replace(RECORD, closed=int(InboundBlock.MESH), features=int(Feature.ONE_PORT))
     found = outbound_check(site, {ROME: "no answer"})
     assert (found.severity, found.evidence) == ("problem", "rome: no answer")
     site.clock_ahead_s = -3_456_000.0

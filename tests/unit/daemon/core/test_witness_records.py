@@ -11,17 +11,17 @@ from types import SimpleNamespace
 import orjson
 import pytest
 
-from agent.config.sections.datasets import DatasetPart
-from agent.config.sections.network import ListenPart
+from agent.config.sections.datasets import DatasetSection
+from agent.config.sections.network import ListenSection
 from agent.daemon.core import witness_records
 from agent.daemon.core.startup_state_loading import mark_restored
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.core.witness_choice import WitnessSet
-from agent.daemon.core.witness_record_state import NoteKey
-from agent.daemon.core.witness_records import SealedNotes
+from agent.daemon.core.witness_record_state import WitnessRecordKey
+from agent.daemon.core.witness_records import WitnessRecords
 from agent.daemon.jobs.unread_ledger_totals import keep_unread_totals
 from agent.daemon.models.application_tokens import AdminApplications
-from agent.daemon.witnesses.record_storage import NoteKeeping
+from agent.daemon.witnesses.record_storage import WitnessRecordStorage
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.features.privacy.daemon import budget_record
@@ -31,14 +31,14 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import short
 from agent.logic.training.ledger_rows import NOTE_PART
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.wire.capability_levels import OWN_LEVEL, Capability
 from agent.wire.mesh_calls import CALLS, REPLIES
-from agent.wire.witness_record_messages import KeepNote
+from agent.wire.witness_record_messages import StoreWitnessRecord
 from tests.unit.daemon.played_ledgers import played_ledgers
 from tests.unit.features.privacy.daemon.test_privacy_ledgers import attempt, job
 
-DATASETS = {"d": DatasetPart(Path("/d"), privacy=PrivacyFloor(epsilon_total=20.0))}
+DATASETS = {"d": DatasetSection(Path("/d"), privacy=MinimumPrivacy(epsilon_total=20.0))}
 
 
 async def until(condition):
@@ -63,7 +63,7 @@ class Machine:
         self.synced_with = set()
         self.cut_off = set()
         self.planner = SimpleNamespace(is_cut_off_by_residency=self.cut_off.__contains__)
-        self.key = NoteKey(os.urandom(32))
+        self.key = WitnessRecordKey(os.urandom(32))
         self.state = "dead"
         self.changed_at = 0.0
         self.is_reachable = True
@@ -81,9 +81,9 @@ class Machine:
 
     async def start(self):
         self.store = store = await Store.open(self.folder / "atoll.db")
-        self.notes = notes = await SealedNotes.open(self, store, self, self.key, self.folder)
-        self.handle = NoteKeeping(self, store, notes.lost_s).wrap(None)
-        self.tokens = await AdminApplications.open(store, ListenPart())
+        self.notes = notes = await WitnessRecords.open(self, store, self, self.key, self.folder)
+        self.handle = WitnessRecordStorage(self, store, notes.lost_s).wrap(None)
+        self.tokens = await AdminApplications.open(store, ListenSection())
         self.tokens.tell = lambda: asyncio.sleep(0, result=True)
         self.tokens.keep_revocations_in(notes)
         self.ledgers = played_ledgers(
@@ -93,7 +93,7 @@ class Machine:
         self.public = BudgetWitnesses(self, store, self.ledgers, self)
         await self.public.load()
         if self.has_privacy:
-            await budget_record.BudgetNote(
+            await budget_record.BudgetRecord(
                 self, store, self.ledgers, self.public, notes, lambda: self.has_schedule
             ).attach()
         else:
@@ -332,11 +332,11 @@ async def test_a_site_among_older_releases_serves_with_what_its_disk_has(fleet, 
 async def test_a_member_that_knows_the_address_cannot_replace_a_note(fleet):
     shop, other, _ = fleet.shops
     await shop.lose_a_revocation()
-    question = KeepNote(shop.key.address, (), b"")
+    question = StoreWitnessRecord(shop.key.address, (), b"")
     sealed = (await fleet.hub.handle(other.me, question)).unmerged
     assert other.key.open(sealed) is None
-    await fleet.hub.handle(other.me, KeepNote(shop.key.address, (sha256(sealed).digest(),), b"forged"))
-    question = KeepNote(shop.key.address, (sha256(b"forged").digest(),), b"")
+    await fleet.hub.handle(other.me, StoreWitnessRecord(shop.key.address, (sha256(sealed).digest(),), b"forged"))
+    question = StoreWitnessRecord(shop.key.address, (sha256(b"forged").digest(),), b"")
     assert (await fleet.hub.handle(shop.me, question)).unmerged == sealed
 
 
@@ -369,7 +369,7 @@ async def test_a_budget_waits_if_the_restored_settings_allow_more_than_the_last_
     await shop.spend("first")
     backup = await shop.back_up()
     await shop.stop()
-    shop.datasets["d"] = DatasetPart(Path("/d"), privacy=PrivacyFloor(epsilon_total=restored))
+    shop.datasets["d"] = DatasetSection(Path("/d"), privacy=MinimumPrivacy(epsilon_total=restored))
     await shop.restore(backup)
     await shop.public.refresh()
     await shop.notes.wait_until_merged()
@@ -430,7 +430,7 @@ async def test_a_budget_waits_for_what_a_machine_without_a_backup_has_spent(flee
     shop.has_schedule = True
     await shop.spend("first")
     backup, key = await shop.back_up(), shop.key
-    shop.key = NoteKey(os.urandom(32))
+    shop.key = WitnessRecordKey(os.urandom(32))
     await shop.restore((None, wall_s(), []), has_new_keys=True)
     await shop.settle()
     assert shop.ledgers.unconfirmed() == ["d"]

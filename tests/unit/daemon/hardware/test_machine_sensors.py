@@ -7,11 +7,11 @@ import pytest
 
 from agent.daemon.hardware import machine_sensors
 from agent.daemon.hardware.machine_sensors import MachineSensors
-from agent.logic.hardware.machine_type_profiles import ThermalPart
+from agent.logic.hardware.machine_type_profiles import ThermalSection
 from agent.logic.site.site_events_and_effects import Throttled
 from tests.unit.virtual_time import until
 
-HOT = ThermalPart(zones=("cpu-thermal",), warn_c=75, throttle_c=80, stop_c=85, hysteresis_c=5)
+HOT = ThermalSection(zones=("cpu-thermal",), warn_c=75, throttle_c=80, stop_c=85, hysteresis_c=5)
 
 
 async def test_the_site_gives_up_work_within_two_seconds(tmp_path, monkeypatch):

@@ -10,11 +10,11 @@ from agent.logic.federation.rounds.aggregator_takeover import (
     STILL_FETCHING,
     STILL_READING,
 )
-from agent.wire.mesh_calls import Standing
+from agent.wire.mesh_calls import JobProgressReply
 
 
 def member(name: str, **standing: Any) -> MemberReport:
-    return MemberReport(name, Standing(None, 30.0, **standing))
+    return MemberReport(name, JobProgressReply(None, 30.0, **standing))
 
 
 def silent(name: str) -> MemberReport:

@@ -7,10 +7,10 @@ import pytest
 from agent.daemon.jobs.moved_classes import decide_move, report_readiness
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.logic.election.committee_selection import Seat
+from agent.logic.election.committee_selection import CommitteeCandidate
 from tests.unit.workers.recipes_bench import JOB
 
-SEATS = {name: Seat(name.encode(), "north", "edge") for name in ("a", "b", "c", "new")}
+SEATS = {name: CommitteeCandidate(name.encode(), "north", "edge") for name in ("a", "b", "c", "new")}
 READY = FleetAnswers({"new": {"has_data": True, "can_begin": True}})
 UNAPPROVED = FleetAnswers({"new": {"has_data": True, "can_begin": False}})
 WITHOUT_DATA = FleetAnswers({"new": {"has_data": False, "can_begin": False}})

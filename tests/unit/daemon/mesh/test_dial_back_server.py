@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 from agent.daemon.mesh import dial_back_server as module
 from agent.daemon.mesh.dial_back_server import DialBackServer
 from agent.foundation.ids import SiteId
-from agent.wire.membership_records import Closed, Endpoint
+from agent.wire.membership_records import Endpoint, InboundBlock
 from agent.wire.mesh_calls import Declined, DialBack, DialedBack, Done, Have
 
 ROME = SiteId(b"r" * 32)
@@ -29,7 +29,7 @@ def asked(*outcomes: str, known: bool = True) -> tuple[Any, AsyncMock]:
 async def test_each_port_that_does_not_answer_is_named() -> None:
     handle, dial = asked("", "no answer")
     told = "berlin cannot connect to 10.0.0.2 TCP port 7412: no answer"
-    assert await handle(ROME, DialBack()) == DialedBack(Closed.DATA, told)
+    assert await handle(ROME, DialBack()) == DialedBack(InboundBlock.DATA, told)
     assert [call.args[:3] for call in dial.await_args_list] == [(ROME, "10.0.0.2", 7411), (ROME, "10.0.0.2", 7412)]
 
 

@@ -6,20 +6,20 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.daemon.core.findings import Reader
+from agent.daemon.core.findings import Audience
 from agent.daemon.mesh.network_status import AdminNetwork
-from agent.drivers.mesh.home_relay_connections import HomeConnections
+from agent.drivers.mesh.home_relay_connections import HomeRelayConnections
 from agent.foundation.ids import SiteId
 from agent.logic.membership.gossip_paths import GossipPaths, Hop
 from agent.logic.membership.member import Member
 from agent.logic.site.mesh.blocked_port_detection import Reachability
-from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPlanner, Way
+from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPath, ConnectionPlanner
 from agent.logic.site.mesh.inbound_reachability import NOT_LISTENING
 from agent.logic.site.unreachable_reason_codes import UnreachableReason
-from agent.wire.membership_records import Address, Closed, Endpoint, Feature, Signed, SiteRecord
+from agent.wire.membership_records import Address, Endpoint, Feature, InboundBlock, Signed, SiteRecord
 
 NOW = 1000.0
-BEHIND_NAT = int(Closed.MESH | Closed.DATA)
+BEHIND_NAT = int(InboundBlock.MESH | InboundBlock.DATA)
 
 
 def key(name):
@@ -62,8 +62,8 @@ class View:
         }
         self.planner = ConnectionPlanner(lambda: own, self.members, claims)
         self.paths, self.heard = GossipPaths(lambda: own, self.members), {}
-        self.paths.versions = frozenset(() if own.closed & Closed.BY_CHOICE else (4,))
-        self.homes = HomeConnections(self.paths.links, 3)
+        self.paths.versions = frozenset(() if own.closed & InboundBlock.BY_CHOICE else (4,))
+        self.homes = HomeRelayConnections(self.paths.links, 3)
         self.homes.homes.update(dict.fromkeys(own.homes))
         self.homes.guests.update({other.site: None for other in others if own.site in other.homes})
         self.paths.links.update(self.homes.homes, self.homes.guests)
@@ -122,8 +122,8 @@ def test_before_the_first_connection_the_expected_way_is_shown():
     ("way", "shown"),
     [
         (DIRECT, ("direct", "", "192.168.1.5:7411")),
-        (Way("punched", key("hub")), ("direct", "", "192.168.1.5")),
-        (Way("relayed", key("hub-2")), ("relayed", "hub-2", "192.168.1.5")),
+        (ConnectionPath("punched", key("hub")), ("direct", "", "192.168.1.5")),
+        (ConnectionPath("relayed", key("hub-2")), ("relayed", "hub-2", "192.168.1.5")),
     ],
 )
 def test_the_way_in_use_is_shown(way, shown):
@@ -134,7 +134,7 @@ def test_the_way_in_use_is_shown(way, shown):
 
 def test_a_dead_relay_is_not_shown_as_the_way():
     view = at_shop("hub")
-    view.planner.worked(key("paris"), Way("relayed", key("hub")), NOW)
+    view.planner.worked(key("paris"), ConnectionPath("relayed", key("hub")), NOW)
     view.change("hub", state="dead")
     assert view.way("paris")[:2] == ("relayed", "hub-2")
     assert view.way("hub")[0] == ""
@@ -174,7 +174,7 @@ def test_being_behind_a_router_is_no_problem():
     view = at_shop("hub", "hub-2")
     assert all(finding.severity != "problem" for finding in view.findings())
     assert not [
-        finding for finding in view.findings() if finding.severity == "advice" and Reader.ALERTS in finding.readers
+        finding for finding in view.findings() if finding.severity == "advice" and Audience.ALERTS in finding.readers
     ]
     assert view.finding("inbound calls").startswith("advice: none arrives at TCP port 7411")
     assert view.finding("homes") == "ok: hub and hub-2 | "
@@ -200,7 +200,7 @@ def test_a_cluster_where_nobody_can_be_called_needs_a_hub():
 
 
 def test_a_wrong_clock_is_the_remedy_of_closed_ports():
-    view = View(record("hub", closed=int(Closed.CLOCK)), record("hub-2"))
+    view = View(record("hub", closed=int(InboundBlock.CLOCK)), record("hub-2"))
     assert view.finding("inbound calls").endswith("set the clock (timedatectl status)")
 
 

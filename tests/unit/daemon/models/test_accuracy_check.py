@@ -9,11 +9,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from agent.config.read import parse
-from agent.daemon.models.accuracy_check import AccuracyGate, _request
+from agent.daemon.models.accuracy_check import AccuracyCheck, _request
 from agent.daemon.models.worker_plan import worker_plan
 from agent.drivers.datasets.labelled_residency import OUTDATED, write_marks
 from agent.drivers.training.holdout_files import Holdout
-from agent.logic.site.site_events_and_effects import Judged, LoadModel
+from agent.logic.site.site_events_and_effects import AccuracyRequirement, LoadModel
 from agent.wire.accuracy_messages import AccuracyReply
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.data_minimum import Minimum
@@ -30,12 +30,12 @@ async def test_a_measurement_ends_when_its_data_set_is_taken_away(monkeypatch) -
         finally:
             ended.set()
 
-    monkeypatch.setattr(AccuracyGate, "_measure", measure)
+    monkeypatch.setattr(AccuracyCheck, "_measure", measure)
     plan = replace(PLAN, holdouts={"d": Holdout(Path("/d"), ("m",))})
     site = SimpleNamespace(feed=lambda _: None, spawn=asyncio.create_task)
-    gate = AccuracyGate(plan, site, None, iter(()), None)
+    gate = AccuracyCheck(plan, site, None, iter(()), None)
     version = ModelVersion("m", "1", bytes(32), 1, "onnx", ())
-    wanted = LoadModel(bytes(8), version, Judged("d", 0.9, "label"))
+    wanted = LoadModel(bytes(8), version, AccuracyRequirement("d", 0.9, "label"))
     gate.admit(wanted, loaded.append)
     await asyncio.wait_for(began.wait(), 60)
     gate.configure(replace(plan, unload_after_s=5.0), loaded.append)
@@ -59,8 +59,10 @@ async def events_of_judging(plan):
         return tasks[-1]
 
     site = SimpleNamespace(feed=events.append, spawn=spawn, files=SimpleNamespace(damaged=AsyncMock(return_value=None)))
-    wanted = LoadModel(bytes(8), ModelVersion("m", "1", bytes(32), 1, "onnx", ()), Judged("d", 0.9, "label"))
-    AccuracyGate(plan, site, None, iter(()), None).admit(wanted, lambda _: None)
+    wanted = LoadModel(
+        bytes(8), ModelVersion("m", "1", bytes(32), 1, "onnx", ()), AccuracyRequirement("d", 0.9, "label")
+    )
+    AccuracyCheck(plan, site, None, iter(()), None).admit(wanted, lambda _: None)
     await asyncio.gather(*tasks)
     return events
 
@@ -69,7 +71,7 @@ async def events_of_judging(plan):
 @pytest.mark.parametrize("keys", ["", 'residency = ["DE"]', "privacy.secure_sum = true", "privacy.rows_min = 5"])
 async def test_a_residency_or_a_floor_hides_the_accuracy(keys, right, monkeypatch, caplog):
     caplog.set_level("INFO")
-    monkeypatch.setattr(AccuracyGate, "_measure", AsyncMock(return_value=AccuracyReply(1000, right)))
+    monkeypatch.setattr(AccuracyCheck, "_measure", AsyncMock(return_value=AccuracyReply(1000, right)))
     told = f"{await events_of_judging(plan_with(keys))} {caplog.text}"
     assert "1000 held-out rows" in told
     assert (f"is 0.{right}" in told) == (not keys)
@@ -81,7 +83,7 @@ async def test_a_data_set_with_a_budget_judges_no_model():
 
 def test_a_measurement_gets_the_minimum_of_its_data_set():
     plan = plan_with('person = "id"\nprivacy = { rows_min = 9, persons_min = 4 }')
-    assert _request(plan.holdouts["d"], Judged("d", 0.9, "label"), ()).minimum == Minimum(9, 4, "id")
+    assert _request(plan.holdouts["d"], AccuracyRequirement("d", 0.9, "label"), ()).minimum == Minimum(9, 4, "id")
 
 
 async def test_no_accuracy_is_measured_on_samples_of_a_former_residency(tmp_path):

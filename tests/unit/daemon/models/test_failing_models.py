@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from agent.daemon.core.findings import Reader
+from agent.daemon.core.findings import Audience
 from agent.daemon.models.failing_models import failing_checks
 from agent.logic.site.site_events_and_effects import BlobStored, LoadMeasured
 from agent.wire.gateway_control_messages import FailingModel, Traffic, model_key
@@ -23,13 +23,13 @@ def test_a_failing_model_is_its_own_sites_problem_and_has_one_alert():
     world.submit(serving, model(), deployment())
     world.run(8)
     failing = FailingModel(serving.site.me, KEY, "it answers with status 500")
-    assert severities(serving, failing, Reader.DOCTOR) == ["problem"]
-    assert severities(other, failing, Reader.ALERTS) == ["advice"]
+    assert severities(serving, failing, Audience.DOCTOR) == ["problem"]
+    assert severities(other, failing, Audience.ALERTS) == ["advice"]
 
     world.feed(serving, LoadMeasured(0.0, {}, failing=frozenset({(serving.site.me, KEY)})))
     world.run(8)
-    assert severities(other, failing, Reader.ALERTS) == []
+    assert severities(other, failing, Audience.ALERTS) == []
 
     outdated = replace(failing, is_outdated=True)
-    assert severities(serving, outdated, Reader.DOCTOR) == ["not_measured"]
-    assert severities(serving, outdated, Reader.ALERTS) == ["advice"]
+    assert severities(serving, outdated, Audience.DOCTOR) == ["not_measured"]
+    assert severities(serving, outdated, Audience.ALERTS) == ["advice"]

@@ -2,15 +2,17 @@
 
 import socket
 
-from agent.config.sections.network import ListenPart
-from agent.config.sections.serving import ServingPart
+from agent.config.sections.network import ListenSection
+from agent.config.sections.serving import ServingSection
 from agent.config.settings import SiteSettings
 from agent.daemon.models.gateway_settings import gateway_settings
 from agent.wire.gateway_control_messages import TO_GATEWAY
 
 
 def test_ports_that_are_switched_off_shares_and_kept_sockets_survive_the_channel() -> None:
-    settings = SiteSettings(listen=ListenPart(grpc_port=0), serving=ServingPart(shares=("camera=3", "site paris=2")))
+    settings = SiteSettings(
+        listen=ListenSection(grpc_port=0), serving=ServingSection(shares=("camera=3", "site paris=2"))
+    )
     with socket.socket() as kept:
         sent = gateway_settings(settings, "", {"http": kept})
         found = TO_GATEWAY.unpack(TO_GATEWAY.pack(sent))
@@ -20,6 +22,6 @@ def test_ports_that_are_switched_off_shares_and_kept_sockets_survive_the_channel
 
 
 def test_a_public_url_is_an_accepted_name_and_requires_tokens_on_loopback_too() -> None:
-    sent = gateway_settings(SiteSettings(listen=ListenPart(public_url="https://berlin.example:444")), "", {})
+    sent = gateway_settings(SiteSettings(listen=ListenSection(public_url="https://berlin.example:444")), "", {})
     assert sent.http_names == ("berlin.example",)
     assert sent.limits.is_token_required

@@ -8,7 +8,7 @@ from typing import cast
 
 import pytest
 
-from agent.config.sections.network import ListenPart
+from agent.config.sections.network import ListenSection
 from agent.daemon.core.findings import Finding
 from agent.daemon.health.status import reasons_of
 from agent.daemon.models.application_tokens import AdminApplications
@@ -22,7 +22,7 @@ from agent.wire.catalog_documents import Document, Scope, Stamp
 from agent.wire.documents.application import ApplicationEntry, EntryToken
 from agent.wire.documents.kinds import BODIES
 
-LOCAL, OPEN = ListenPart(), ListenPart(http_host="0.0.0.0")
+LOCAL, OPEN = ListenSection(), ListenSection(http_host="0.0.0.0")
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ async def store(tmp_path: Path) -> AsyncIterator[Store]:
     await opened.close()
 
 
-async def admin_of(store: Store, listen: ListenPart = LOCAL) -> AdminApplications:
+async def admin_of(store: Store, listen: ListenSection = LOCAL) -> AdminApplications:
     admin = await AdminApplications.open(store, listen)
 
     async def tell() -> bool:
@@ -98,7 +98,7 @@ async def test_status_and_doctor_say_who_may_use_the_site(store: Store) -> None:
     assert "atoll app token create" in admin.check().remedy
     await admin.create("shop", ("read",), 0.0)
     assert reasons_of([admin.check()]) == []
-    admin = await admin_of(store, ListenPart(http_host="0.0.0.0", http_tokens="never"))
+    admin = await admin_of(store, ListenSection(http_host="0.0.0.0", http_tokens="never"))
     assert reasons_of([admin.check()]) == [
         'whoever reaches 0.0.0.0:8000 may use this site: [listen] http_tokens = "never"'
     ]

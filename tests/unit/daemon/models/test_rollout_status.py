@@ -12,7 +12,7 @@ from agent.wire.answers.rollouts import ModelRollout
 from agent.wire.answers.waves import WaveSite
 from agent.wire.catalog_documents import Deployment, Rollout
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.membership_records import Comparison, Gate, RolloutProgress, Stage
+from agent.wire.membership_records import Comparison, FailedCheck, RolloutProgress, Stage
 from agent.wire.model_kinds import CODE, UPSTREAM
 
 OTHER, ME = in_order("m:2", [SiteId(b"a" * 32), SiteId(b"b" * 32)])
@@ -104,7 +104,7 @@ def test_a_version_is_established_once_its_rollout_has_ended() -> None:
 
 
 def test_a_failure_is_told_with_its_gate_and_reason() -> None:
-    found = row(admin(Stage.STOPPED, RolloutProgress(ID, Stage.FAILED, gate=Gate.ERRORS), "at paris ..."))
+    found = row(admin(Stage.STOPPED, RolloutProgress(ID, Stage.FAILED, gate=FailedCheck.ERRORS), "at paris ..."))
     assert found["is_stopped"]
     assert found["waves"][0][0]["gate"] == "errors"
     assert found["here"] == {

@@ -13,8 +13,8 @@ from agent.drivers.processes import oom_kills
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.ids import Digest
 from agent.logic.site.site_events_and_effects import (
+    AccuracyRequirement,
     BlobDamaged,
-    Judged,
     LoadModel,
     ModelFailed,
     ModelReady,
@@ -115,7 +115,7 @@ async def test_a_version_is_judged_by_the_hold_out_that_the_operator_has_bound(
     for holdout, asked in (("digits", 0.9), ("mine", 0.0), ("gone", 0.0), ("unbound", 0.0)):
         key = gateway_control_messages.model_key("m", holdout)
         version = ModelVersion("m", holdout, digest, 7, "onnx", ())
-        rig.workers.model(LoadModel(key, version, Judged(holdout, 0.9)))
+        rig.workers.model(LoadModel(key, version, AccuracyRequirement(holdout, 0.9)))
         await rig.settled()
         message = rig.to_worker[0][-1]
         assert isinstance(message, worker_messages.LoadModel)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agent.config.sections.serving import LlamaServerPart, ModelCodePart, ServingPart, UpstreamPart
+from agent.config.sections.serving import LlamaServerSection, ModelCodeSection, ServingSection, UpstreamSection
 from agent.config.settings import SiteSettings
 from agent.daemon.models.worker_plan import WorkerPlan, find_worker, worker_plan
 from agent.drivers.processes.shared_memory import SLOTS_MAX
@@ -19,12 +19,12 @@ from agent.wire.worker_messages import TO_WORKER
 from agent.wire.worker_settings import DeviceSettings, OnnxSettings, UpstreamSettings
 
 VERSION = ModelVersion("m", "1", bytes(32), 1, "onnx", ())
-BIG = UpstreamPart("http://127.0.0.1:1/v1", Path("/key"), "BIG_KEY", requests=7, public=True)
+BIG = UpstreamSection("http://127.0.0.1:1/v1", Path("/key"), "BIG_KEY", requests=7, public=True)
 
 
 def plan(threads: int = 1, gpus: Sequence[str] = (), providers: Sequence[str] = ("CPU",), **serving: Any) -> WorkerPlan:
     hardware: Any = SimpleNamespace(inference_threads=threads, run_threads=threads + 1, gpus=gpus, providers=providers)
-    settings = SiteSettings(serving=ServingPart(**serving), upstreams={"big": BIG})
+    settings = SiteSettings(serving=ServingSection(**serving), upstreams={"big": BIG})
     return worker_plan(settings, hardware, "berlin")
 
 
@@ -47,7 +47,7 @@ def test_few_runs_at_once_may_use_all_cores() -> None:
 )
 def test_a_run_has_no_more_threads_than_the_operator_has_set(serving: Any, each: int) -> None:
     hardware: Any = SimpleNamespace(inference_threads=31, run_threads=32, gpus=(), providers=())
-    found = worker_plan(SiteSettings(serving=ServingPart(**serving)), hardware, "berlin")
+    found = worker_plan(SiteSettings(serving=ServingSection(**serving)), hardware, "berlin")
     assert (found.onnx.threads_per_run, found.onnx.quiet_threads, found.quiet_runs) == (each, 1, 0)
 
 
@@ -82,7 +82,7 @@ def test_engines_are_kept_where_tensorrt_is_used() -> None:
 
 
 def test_the_operators_limits_reach_the_dedicated_workers() -> None:
-    found = plan(code=ModelCodePart(processes=2, memory_mib=300), text_memory_bytes=7, gpu_memory_bytes=8)
+    found = plan(code=ModelCodeSection(processes=2, memory_mib=300), text_memory_bytes=7, gpu_memory_bytes=8)
     code, language = (found.dedicated(VERSION.as_kind(kind)) for kind in (CODE, LANGUAGE))
     assert (found.processes, code.settings.memory_bytes, code.environment) == (2, 300 << 20, {})
     assert (language.settings.cache_bytes, language.settings.gpu_memory_bytes) == (7, 8)
@@ -112,7 +112,7 @@ def test_only_the_worker_of_an_upstream_hears_of_it_and_the_key_is_in_no_message
     kind: ModelKind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("BIG_KEY", "sk-1")
-    launch = plan(llama_server=LlamaServerPart("/bin/true")).dedicated(
+    launch = plan(llama_server=LlamaServerSection("/bin/true")).dedicated(
         VERSION.as_kind(kind, "big/llama" * kind.needs_upstream)
     )
     packed = TO_WORKER.pack(launch.settings)

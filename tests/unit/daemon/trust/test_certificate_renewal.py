@@ -25,7 +25,15 @@ from agent.logic.identity.renewal_protocol import RenewalReply, make_renewal
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import Recertified
-from agent.wire.membership_records import STATEMENTS, Address, Closed, Endpoint, Passport, Signed, SiteRecord
+from agent.wire.membership_records import (
+    STATEMENTS,
+    Address,
+    CertificateChain,
+    Endpoint,
+    InboundBlock,
+    Signed,
+    SiteRecord,
+)
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack
 from tests.unit.drivers import cluster_of_site_keys
@@ -205,7 +213,7 @@ async def test_retired_sites_and_nonsense_are_not_renewed(tmp_path: Path) -> Non
     assert hub.issuer is not None
     claims = replace(new.identity.claims, name="edge", replaces=(old.site,))
     leaf = issue_site(hub.issuer, new.identity.public_key, claims, datetime.now(UTC))
-    passport = Passport((leaf, hub.issuer.certificate))
+    passport = CertificateChain((leaf, hub.issuer.certificate))
     one.identities.learn_retired(read_passport(passport, hub.root))
     request = make_renewal(hub.site, old.passport, old.site_private, old.gossip_private, datetime.now(UTC))
     with pytest.raises(Refused, match="is retired"):
@@ -247,7 +255,7 @@ async def test_all_announced_addresses_are_asked_but_no_private_one_of_a_hidden_
     shop = joined(hub, tmp_path / "shop")
     book = (
         introduction(hub, Endpoint("203.0.113.7", 443, 7412), addresses=announced),
-        introduction(shop, Endpoint("192.168.1.10", 7411, 7412), closed=int(Closed.MESH)),
+        introduction(shop, Endpoint("192.168.1.10", 7411, 7412), closed=int(InboundBlock.MESH)),
     )
     one = world(joined(hub, tmp_path / "edge"), book)
     one.start(monkeypatch)

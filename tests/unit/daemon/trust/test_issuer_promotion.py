@@ -18,7 +18,7 @@ from agent.logic.identity.issuer_certification import IssuerRequest, certify_req
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import RemoveIssuer
 from agent.logic.identity.trust_log_signing import sign_entry, sign_revocation
-from agent.wire.mesh_calls import Call, Declined, Done, Have, IssuerKeyOffer, IssuerKeyWanted, Reply
+from agent.wire.mesh_calls import Call, Declined, Done, Have, IssuerKeyOffer, IssuerKeyRequest, Reply
 from agent.wire.messagepack_codec import unpack
 from tests.unit.drivers.cluster_of_site_keys import founded, joined
 
@@ -108,13 +108,13 @@ async def test_members_are_offered_a_request_and_others_are_answered_as_before(m
         return Done()
 
     handle = site.issuing.wrap(others)
-    offer = await handle(SiteId(bytes(32)), IssuerKeyWanted())
+    offer = await handle(SiteId(bytes(32)), IssuerKeyRequest())
     assert isinstance(offer, IssuerKeyOffer)
     assert unpack(IssuerRequest, offer.request).passport == site.keys.passport
     assert await handle(SiteId(bytes(32)), Have(())) == Done()
     assert site.hub.admin is not None
     site.log.submit(sign_revocation(site.log, site.keys.site, "", site.hub.admin, NOW))
-    assert isinstance(await handle(SiteId(bytes(32)), IssuerKeyWanted()), Declined)
+    assert isinstance(await handle(SiteId(bytes(32)), IssuerKeyRequest()), Declined)
     with pytest.raises(Refused, match="is revoked"):
         await site.issuing.request()
 

@@ -19,7 +19,7 @@ from agent.logic.identity.join_tokens import JoinReply, TokenRow, decode_token, 
 from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.identity.trust_log import TrustLog
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
-from agent.wire.membership_records import Closed, Endpoint, Passport, SiteRecord
+from agent.wire.membership_records import CertificateChain, Endpoint, InboundBlock, SiteRecord
 from agent.wire.messagepack_codec import pack, unpack
 from tests.unit.drivers.cluster_of_site_keys import founded, joined
 
@@ -69,7 +69,7 @@ async def test_a_token_admits_one_site_once_even_if_two_ask_at_once(issuer: Issu
 async def test_a_new_site_is_in_a_country_or_in_a_zone_of_the_trust_log(issuer: Issuer) -> None:
     token = await issuer.joining.create_token(replace(REQUEST, jurisdiction="de"))
     reply = unpack(JoinReply, await issuer.joining.join(await issuer.request(token)))
-    assert read_passport(Passport(reply.chain), reply.root).claims.jurisdiction == "DE"
+    assert read_passport(CertificateChain(reply.chain), reply.root).claims.jurisdiction == "DE"
     with pytest.raises(UsageError, match="write GB"):
         await issuer.joining.create_token(replace(REQUEST, jurisdiction="UK"))
 
@@ -123,10 +123,10 @@ async def test_an_issuer_that_cannot_be_called_says_where_to_create_tokens(issue
     with pytest.raises(Refused, match=r"inbound = false.*atoll issuer add cloud"):
         await joining.create_token(REQUEST)
     assert joining.warning() == ""
-    records[keys.site] = replace(records[keys.site], closed=int(Closed.MESH))
+    records[keys.site] = replace(records[keys.site], closed=int(InboundBlock.MESH))
     assert "only within its own network" in joining.warning()
     assert "atoll issuer add cloud" in joining.warning()
-    records[other.site] = replace(records[other.site], closed=int(Closed.DATA))
+    records[other.site] = replace(records[other.site], closed=int(InboundBlock.DATA))
     assert "atoll issuer add cloud" in joining.warning(), "it has only port 443"
     del records[other.site]
     assert "let this site be called" in joining.warning()
@@ -134,7 +134,7 @@ async def test_an_issuer_that_cannot_be_called_says_where_to_create_tokens(issue
 
 async def claims_from(issuer: Issuer, token: str):
     reply = unpack(JoinReply, await issuer.joining.join(await issuer.request(token)))
-    return read_passport(Passport(reply.chain), reply.root).claims
+    return read_passport(CertificateChain(reply.chain), reply.root).claims
 
 
 async def test_only_a_token_from_after_a_rename_replaces_the_renamed_site(issuer: Issuer) -> None:

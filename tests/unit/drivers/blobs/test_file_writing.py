@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.drivers.blobs.file_writing import BlobFiles, Incoming, PartialFile, file_chunks, name_of
+from agent.drivers.blobs.file_writing import BlobFiles, IncomingBlob, PartialFile, file_chunks, name_of
 from agent.foundation.errors import NotFound, Refused
 from agent.foundation.ids import Digest
 from agent.logic.distribution.manifest import build, digest_of, encode
@@ -28,7 +28,7 @@ def test_only_a_digest_names_a_file(digest: bytes) -> None:
 
 
 def test_an_incoming_file_becomes_the_blob(files: BlobFiles) -> None:
-    with closing(Incoming(files, 1 << 30)) as incoming:
+    with closing(IncomingBlob(files, 1 << 30)) as incoming:
         for piece in PIECES:
             incoming.add(piece)
         assert incoming.publish() == DIGEST
@@ -38,7 +38,7 @@ def test_an_incoming_file_becomes_the_blob(files: BlobFiles) -> None:
 
 
 def test_what_is_added_after_closing_goes_nowhere(files: BlobFiles) -> None:
-    incoming = Incoming(files, 1 << 30)
+    incoming = IncomingBlob(files, 1 << 30)
     incoming.add(PIECES[0])
     incoming.close()
     incoming.add(PIECES[1])

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.dialer import Dialer
-from agent.drivers.mesh.home_relay_connections import HOME_PATH, HomeConnections
-from agent.drivers.mesh.legacy_relay import OlderRelay
-from agent.drivers.mesh.relay_server import RelayPlaces, RelayServer
+from agent.drivers.mesh.home_relay_connections import HOME_PATH, HomeRelayConnections
+from agent.drivers.mesh.legacy_relay import LegacyRelay
+from agent.drivers.mesh.relay_server import RelayServer, RelaySlots
 from agent.drivers.mesh.server import MeshServer
 from agent.drivers.network import tls
 from agent.foundation.errors import Refused
@@ -17,14 +17,14 @@ from agent.gateway.core.relay_copying import RelayCopying
 from agent.logic.membership.member import Member
 from agent.logic.site.mesh.connection_planning import ConnectionPlanner
 from agent.wire.gateway_control_messages import RelayStarted
-from agent.wire.membership_records import Closed, Endpoint, Feature, Signed, SiteRecord
+from agent.wire.membership_records import Endpoint, Feature, InboundBlock, Signed, SiteRecord
 from agent.wire.mesh_calls import Done, Have
 from tests.unit.drivers.cluster_of_site_keys import founded, joined
 from tests.unit.virtual_time import until
 
 NOWHERE = Endpoint("127.0.0.1", 1, 1)
 ASKED = Have(())
-HIDDEN = int(Closed.MESH | Closed.DATA)
+HIDDEN = int(InboundBlock.MESH | InboundBlock.DATA)
 
 
 class Site:
@@ -36,11 +36,11 @@ class Site:
         self.members, self.heard, self.for_gateway, self.relayed, self.tasks = {}, [], [], [], []
         verify = tls.verifier(keys, lambda: cluster.revoked, lambda: datetime.now(UTC))
         self.planner = ConnectionPlanner(lambda: self.record, self.members, cluster.claims.get)
-        self.homes = HomeConnections(set(), 10)
+        self.homes = HomeRelayConnections(set(), 10)
         self.dialer = Dialer(keys, verify, self.planner, self.homes)
         self.client = MeshClient(keys, verify, self.dialer)
-        self.places = RelayPlaces(self.planner, connections_max)
-        self.older = OlderRelay(self.planner, self.dialer, self.places, self.open_socket)
+        self.places = RelaySlots(self.planner, connections_max)
+        self.older = LegacyRelay(self.planner, self.dialer, self.places, self.open_socket)
         self.dialer.through_older = self.older.connect
         self.planner.waits_here = self.older.is_waiting
         relay = RelayServer(self.planner, self.dialer, self.homes, self.places, self._copy)

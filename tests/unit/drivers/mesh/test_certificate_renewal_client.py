@@ -19,7 +19,7 @@ from agent.logic.identity.certificates import read_passport
 from agent.logic.identity.join_tokens import IssuerProof
 from agent.logic.identity.renewal_protocol import RenewalRequest, renew
 from agent.logic.identity.trust_log import TrustLog
-from agent.wire.membership_records import Endpoint, Passport
+from agent.wire.membership_records import CertificateChain, Endpoint
 from agent.wire.messagepack_codec import pack, unpack
 from tests.unit.drivers.cluster_of_site_keys import founded, joined
 
@@ -72,7 +72,7 @@ async def issuer(tmp_path: Path) -> AsyncIterator[Issuer]:
 async def test_a_certificate_that_has_ended_is_renewed(issuer: Issuer, tmp_path: Path) -> None:
     keys = joined(issuer.keys, tmp_path / "edge", ago=timedelta(minutes=30), life_s=60)
     reply = await RenewalCalls(lambda: keys).ask(issuer.where)
-    identity = read_passport(Passport(reply.chain), keys.root)
+    identity = read_passport(CertificateChain(reply.chain), keys.root)
     assert identity.site == keys.site
     assert identity.not_after > wall()
 

@@ -11,7 +11,7 @@ from agent.drivers.network.tls_detach import Declined
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
 from agent.logic.site.mesh import connection_planning
-from agent.logic.site.mesh.connection_planning import DIRECT, Way
+from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPath
 from agent.wire.membership_records import Address, Endpoint
 from agent.wire.mesh_calls import Done
 from tests.unit.drivers.mesh.sites_apart import HIDDEN, NOWHERE, Cluster
@@ -35,7 +35,7 @@ async def test_a_home_calls_its_guest_over_a_reversed_connection(cluster):
     hub, shop, _ = await cluster.hub_and_shops()
     assert await hub.call(shop) == (shop.me, Done())
     assert shop.heard == [hub.me]
-    assert hub.planner.way_in_use(shop.me) == Way("reversed", hub.me)
+    assert hub.planner.way_in_use(shop.me) == ConnectionPath("reversed", hub.me)
 
 
 async def test_a_callable_site_is_called_back_and_no_third_site_carries_data(cluster):
@@ -175,11 +175,11 @@ async def test_after_a_trial_hole_punching_replaces_the_relay(cluster, monkeypat
 async def test_after_a_trial_a_reversed_connection_replaces_the_relay(cluster):
     hub, shop, _ = await cluster.hub_and_shops()
     office = await cluster.add("office")
-    office.planner.worked(shop.me, Way("relayed", hub.me), monotonic_s())
+    office.planner.worked(shop.me, ConnectionPath("relayed", hub.me), monotonic_s())
     await office.call(shop)
     assert hub.relayed == [(office.me, shop.me)]
     async with asyncio.timeout(20):
-        await until(lambda: office.planner.way_in_use(shop.me) == Way("reversed", hub.me))
+        await until(lambda: office.planner.way_in_use(shop.me) == ConnectionPath("reversed", hub.me))
 
 
 def connection_pair():

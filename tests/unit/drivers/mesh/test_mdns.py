@@ -19,8 +19,8 @@ from agent.drivers.mesh.mdns import (
     RECORDS_MAX,
     RESOLVING_PER_SENDER_MAX,
     SERVICE,
+    DiscoveredAddress,
     Mdns,
-    Sighting,
     browse_once,
     multicast_addresses,
 )
@@ -29,7 +29,7 @@ from agent.foundation.ids import SiteId
 from agent.wire.mdns_advert import Advert
 from agent.wire.membership_records import Endpoint
 
-Found = asyncio.Queue[Sighting]
+Found = asyncio.Queue[DiscoveredAddress]
 HERE, THERE = Endpoint("127.1.2.3", 7411, 7412), Endpoint("127.1.2.4", 7511, 7512)
 
 
@@ -55,7 +55,7 @@ async def announced(
         await one.stop()
 
 
-async def until(found: Found, where: Endpoint) -> Sighting:
+async def until(found: Found, where: Endpoint) -> DiscoveredAddress:
     while True:
         seen = await found.get()
         if seen.endpoint == where:

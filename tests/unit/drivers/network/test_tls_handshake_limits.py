@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.x509.oid import NameOID
 
 from agent.drivers.network import tls_handshake_limits
-from agent.drivers.network.tls_handshake_limits import HandshakeGate
+from agent.drivers.network.tls_handshake_limits import HandshakeLimiter
 from agent.foundation.token_bucket import TokenBucket
 from tests.unit.virtual_time import until
 
@@ -57,8 +57,8 @@ def context(tmp_path_factory: pytest.TempPathFactory) -> ssl.SSLContext:
 
 
 @pytest.fixture
-async def opened(context: ssl.SSLContext) -> AsyncIterator[HandshakeGate]:
-    made = HandshakeGate(Greeter, context, lambda: [MEMBER])
+async def opened(context: ssl.SSLContext) -> AsyncIterator[HandshakeLimiter]:
+    made = HandshakeLimiter(Greeter, context, lambda: [MEMBER])
     made.open("127.0.0.1", 0)
     yield made
     await made.close()
@@ -69,11 +69,11 @@ Writer = asyncio.StreamWriter
 
 
 @pytest.fixture
-async def reach() -> AsyncIterator[Callable[[HandshakeGate, str], Awaitable[tuple[Reader, Writer]]]]:
+async def reach() -> AsyncIterator[Callable[[HandshakeLimiter, str], Awaitable[tuple[Reader, Writer]]]]:
     """Opens plain connections from an address; closes them all in the end."""
     writers: list[Writer] = []
 
-    async def connect(to: HandshakeGate, address: str) -> tuple[Reader, Writer]:
+    async def connect(to: HandshakeLimiter, address: str) -> tuple[Reader, Writer]:
         reader, writer = await asyncio.open_connection("127.0.0.1", to.port, local_addr=(address, 0))
         writers.append(writer)
         return reader, writer
@@ -85,10 +85,10 @@ async def reach() -> AsyncIterator[Callable[[HandshakeGate, str], Awaitable[tupl
             await writer.wait_closed()
 
 
-Reach = Callable[[HandshakeGate, str], Awaitable[tuple[Reader, Writer]]]
+Reach = Callable[[HandshakeLimiter, str], Awaitable[tuple[Reader, Writer]]]
 
 
-async def is_greeted(to: HandshakeGate, address: str, reader_writer: list[Writer] | None = None) -> bool:
+async def is_greeted(to: HandshakeLimiter, address: str, reader_writer: list[Writer] | None = None) -> bool:
     """Whether a whole TLS handshake from ``address`` is let in."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -107,13 +107,13 @@ async def is_greeted(to: HandshakeGate, address: str, reader_writer: list[Writer
     return greeting == b"hello\n"
 
 
-async def test_who_shakes_hands_is_let_in(opened: HandshakeGate) -> None:
+async def test_who_shakes_hands_is_let_in(opened: HandshakeLimiter) -> None:
     assert await is_greeted(opened, MEMBER)
     assert await is_greeted(opened, STRANGER)
 
 
 async def test_who_says_nothing_costs_a_bare_socket_and_not_for_long(
-    opened: HandshakeGate, reach: Reach, monkeypatch: pytest.MonkeyPatch
+    opened: HandshakeLimiter, reach: Reach, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls_handshake_limits, "HANDSHAKE_TIMEOUT_S", 0.1)
     reader, _ = await reach(opened, STRANGER)
@@ -125,7 +125,7 @@ async def test_who_says_nothing_costs_a_bare_socket_and_not_for_long(
 
 
 async def test_of_too_many_silent_ones_the_busiest_address_loses_its_oldest(
-    opened: HandshakeGate, reach: Reach, monkeypatch: pytest.MonkeyPatch
+    opened: HandshakeLimiter, reach: Reach, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls_handshake_limits, "WAITING_MAX", 5)
     quiet = await reach(opened, THIRD)
@@ -138,7 +138,7 @@ async def test_of_too_many_silent_ones_the_busiest_address_loses_its_oldest(
 
 
 async def test_strangers_in_every_place_of_theirs_keep_no_member_out(
-    opened: HandshakeGate, reach: Reach, monkeypatch: pytest.MonkeyPatch
+    opened: HandshakeLimiter, reach: Reach, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls_handshake_limits, "WAITING_MAX", 5)
     opened._strangers.handshakes_max = 3
@@ -149,7 +149,7 @@ async def test_strangers_in_every_place_of_theirs_keep_no_member_out(
     assert await is_greeted(opened, MEMBER)
 
 
-async def test_a_crowded_network_gives_way_to_another_one(opened: HandshakeGate, reach: Reach) -> None:
+async def test_a_crowded_network_gives_way_to_another_one(opened: HandshakeLimiter, reach: Reach) -> None:
     opened._strangers.handshakes_max = 3
     for _ in range(3):
         _, writer = await reach(opened, STRANGER)
@@ -178,7 +178,7 @@ async def test_a_handshake_that_gives_way_as_it_ends_leaves_a_usable_transport(
             usable.append(False)
             usable[0] = self.transport.get_extra_info("sslcontext") is context
 
-    gate = HandshakeGate(Server, context)
+    gate = HandshakeLimiter(Server, context)
     gate._strangers.handshakes_max = 2
     gate.open("127.0.0.1", 0)
     own = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -204,7 +204,7 @@ async def test_a_handshake_that_gives_way_as_it_ends_leaves_a_usable_transport(
 
 
 async def test_strangers_shake_hands_only_so_often_and_members_always(
-    opened: HandshakeGate, monkeypatch: pytest.MonkeyPatch
+    opened: HandshakeLimiter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls_handshake_limits, "HANDSHAKE_TIMEOUT_S", 0.2)
     opened._stranger_rate = TokenBucket(burst=2.0, rate_per_s=0.001)
@@ -212,7 +212,7 @@ async def test_strangers_shake_hands_only_so_often_and_members_always(
     assert [await is_greeted(opened, MEMBER) for _ in range(5)] == [True] * 5
 
 
-async def test_who_has_no_certificate_may_not_stay(opened: HandshakeGate, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_who_has_no_certificate_may_not_stay(opened: HandshakeLimiter, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls_handshake_limits, "STRANGERS_MAX", 2)
     writers: list[Writer] = []
     for address in (STRANGER, STRANGER, THIRD):
@@ -231,7 +231,7 @@ async def test_at_a_door_for_all_nobody_is_a_stranger(context: ssl.SSLContext, m
     monkeypatch.setattr(tls_handshake_limits, "STRANGERS_MAX", 1)
     monkeypatch.setattr(tls_handshake_limits, "STRANGER_HANDSHAKES_AT_ONCE", 1.0)
     monkeypatch.setattr(tls_handshake_limits, "STRANGER_HANDSHAKES_PER_S", 1e-9)
-    made = HandshakeGate(Greeter, context, is_for_all=True)
+    made = HandshakeLimiter(Greeter, context, is_for_all=True)
     made.open("127.0.0.1", 0)
     writers: list[Writer] = []
     try:
@@ -246,7 +246,7 @@ async def test_at_a_door_for_all_nobody_is_a_stranger(context: ssl.SSLContext, m
 
 
 async def test_a_handshake_that_is_noise_is_counted_and_the_next_one_let_in(
-    opened: HandshakeGate, reach: Reach
+    opened: HandshakeLimiter, reach: Reach
 ) -> None:
     reader, writer = await reach(opened, STRANGER)
     writer.write(b"GET / HTTP/1.1\r\n\r\n")
@@ -258,7 +258,7 @@ async def test_a_handshake_that_is_noise_is_counted_and_the_next_one_let_in(
 
 
 async def test_closing_ends_everybody_who_was_not_let_in(context: ssl.SSLContext, reach: Reach) -> None:
-    made = HandshakeGate(Greeter, context)
+    made = HandshakeLimiter(Greeter, context)
     made.open("127.0.0.1", 0)
     silent, _ = await reach(made, STRANGER)
     slow, writer = await reach(made, THIRD)
@@ -282,7 +282,7 @@ def test_a_network_is_an_ipv4_address_or_the_half_of_an_ipv6_one() -> None:
 
 
 async def test_every_address_means_both_families_and_names_them_as_they_are(context: ssl.SSLContext) -> None:
-    made = HandshakeGate(Greeter, context)
+    made = HandshakeLimiter(Greeter, context)
     made.open("::", 0)
     try:
         with socket.create_connection(("127.0.0.1", made.port)), socket.create_connection(("::1", made.port)):

@@ -11,7 +11,7 @@ import pytest
 from agent.foundation.errors import Busy, Unreachable
 from agent.gateway.core import code_worker_pool
 from agent.gateway.core.code_worker_pool import CodeEnded, CodeWorkerPool
-from agent.gateway.core.fair_slots import ServerPlaces
+from agent.gateway.core.fair_slots import ServerSlots
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone
 from agent.logic.routing.site_eligibility import RoutingRequest
@@ -314,7 +314,7 @@ async def test_code_that_is_at_work_gets_more_time_and_so_do_its_calls(rig: Rig)
 
 
 async def test_the_models_of_a_server_share_its_places() -> None:
-    servers = {"big": ServerPlaces()}
+    servers = {"big": ServerSlots()}
     rigs = [Rig(servers), Rig(servers)]
     metadata = language_signature("smol", "1", ((UPSTREAM, "big"),)).metadata().decode()
     for rig in rigs:

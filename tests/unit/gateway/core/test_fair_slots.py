@@ -5,13 +5,13 @@ import time
 
 import pytest
 
-from agent.gateway.core.fair_slots import FairPlaces
+from agent.gateway.core.fair_slots import FairSlots
 from agent.logic.serving.fair_queue import Priority, QueueTurn
 
 
 async def test_who_sends_long_requests_gets_no_more_than_its_share() -> None:
     """Each request is expected to take 1 ms; those of the first application take 10."""
-    places, used_us = FairPlaces(range(1)), {0: 10_000, 1: 1000}
+    places, used_us = FairSlots(range(1)), {0: 10_000, 1: 1000}
     turns = {number: QueueTurn(number, 1, Priority.NORMAL, 1000) for number in used_us}
     deadline = time.monotonic() + 60
     order = list[int]()
@@ -33,7 +33,7 @@ async def test_who_sends_long_requests_gets_no_more_than_its_share() -> None:
 
 
 async def test_nobody_has_to_make_up_for_having_used_idle_places() -> None:
-    places, deadline = FairPlaces(range(2), lambda count: count), time.monotonic() + 60
+    places, deadline = FairSlots(range(2), lambda count: count), time.monotonic() + 60
     one, other = (QueueTurn(number, 1, Priority.NORMAL, 1000) for number in range(2))
     place = await places.take(one, deadline)
     places.give_back(one, place, used_us=10**9)
@@ -56,7 +56,7 @@ async def test_nobody_has_to_make_up_for_having_used_idle_places() -> None:
 
 @pytest.mark.parametrize(("total", "is_shared", "taken"), [(4, True, 3), (16, True, 15), (1, True, 1), (4, False, 4)])
 async def test_several_priorities_do_not_take_the_place_that_is_kept_for_others(total, is_shared, taken):
-    places = FairPlaces(range(total))
+    places = FairSlots(range(total))
     turns = [QueueTurn(0, 1, priority, 1000, is_shared=is_shared) for priority in Priority] * total
     tasks = [asyncio.create_task(places.take(turn, time.monotonic() + 60)) for turn in turns]
     await asyncio.sleep(0)

@@ -11,13 +11,13 @@ from agent.foundation.ids import SiteId
 from agent.gateway.core.load_reports import LOAD_HEADER, WAIT_HEADER, add_load, note_load
 from agent.gateway.core.peer_calls import PeerResponse
 from agent.gateway.core.shared_state import SiteState
-from agent.wire.gateway_control_messages import LoadKnown, model_key
+from agent.wire.gateway_control_messages import PeerLoad, model_key
 from agent.wire.gateway_settings import GatewayLimits
 
 SITE, KEY = SiteId(bytes(32)), model_key("m", "1")
 
 
-def heard(headers, in_flight: int = 0) -> set[LoadKnown]:
+def heard(headers, in_flight: int = 0) -> set[PeerLoad]:
     state = SiteState(GatewayLimits(), Random(1))
     note_load(state, SITE, PeerResponse(200, headers, b"", begun_at=5.0), in_flight, KEY)
     return set(state.site_latency.loads_known(7.0))
@@ -27,7 +27,7 @@ async def test_a_sender_learns_load_and_wait_without_its_own_requests() -> None:
     state = Mock(slots=8, admission=Mock(in_flight=6), code=Mock(pools={KEY: Mock(wait_us=250_000)}))
     response = web.Response()
     await add_load(state, SimpleNamespace(match_info={"model": "m", "version": "1"}), response)
-    assert heard(response.headers, in_flight=2) == {LoadKnown(SITE, b"", 0.5, 2.0), LoadKnown(SITE, KEY, 250.0, 2.0)}
+    assert heard(response.headers, in_flight=2) == {PeerLoad(SITE, b"", 0.5, 2.0), PeerLoad(SITE, KEY, 250.0, 2.0)}
 
 
 @pytest.mark.parametrize("text", [None, "", "much", "-1", "nan", "inf", "1e10"])

@@ -10,7 +10,7 @@ from agent.foundation.errors import NotFound, Unreachable
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.forwarding.forwarding import GoneThere
+from agent.gateway.forwarding.forwarding import VersionGone
 from agent.gateway.requests.model_attempts import try_versions
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.error_responses import status_of
@@ -49,13 +49,13 @@ async def test_only_another_sites_404_makes_a_request_wait_for_the_next_version(
     asyncio.get_running_loop().call_later(1, state.apply, view_with_default("2"))
     with pytest.raises(NotFound, match="no such output"):
         await answering_version(state, NotFound("no such output"))
-    assert await answering_version(state, GoneThere("replaced")) == "2"
-    assert status_of(GoneThere("replaced")) == 404
+    assert await answering_version(state, VersionGone("replaced")) == "2"
+    assert status_of(VersionGone("replaced")) == 404
 
 
 async def test_the_other_sites_404_stands_if_no_next_version_comes(state):
-    with pytest.raises(GoneThere):
-        await answering_version(state, GoneThere("replaced"))
+    with pytest.raises(VersionGone):
+        await answering_version(state, VersionGone("replaced"))
     assert (+state.held, state.waiting_requests) == ({}, set())
 
 

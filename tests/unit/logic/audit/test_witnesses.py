@@ -11,7 +11,7 @@ from tests.unit.logic.membership.mesh_of_statements import Notary
 ME, OTHER, THIRD = (SiteId(bytes([number]) * 32) for number in (1, 2, 3))
 
 
-def said(sequence: int, at_ms: int, by: SiteId = OTHER, digest: bytes = b"h" * 32) -> wire.Testimony:
+def said(sequence: int, at_ms: int, by: SiteId = OTHER, digest: bytes = b"h" * 32) -> wire.SignedAuditHead:
     return sign_head(by, sequence, digest, at_ms, Notary(by))
 
 
@@ -29,7 +29,7 @@ def test_a_receipt_proves_what_was_said_and_who_saw_it(witness: Witness) -> None
         wire.Receipt(said(6, 1), ME, 77, receipt.signature),
         wire.Receipt(receipt.testimony, THIRD, 77, receipt.signature),
         wire.Receipt(receipt.testimony, ME, 78, receipt.signature),
-        wire.Receipt(wire.Testimony(said(5, 1).head, bytes(64)), ME, 77, receipt.signature),
+        wire.Receipt(wire.SignedAuditHead(said(5, 1).head, bytes(64)), ME, 77, receipt.signature),
     ):
         with pytest.raises(Malformed, match="is not signed by"):
             check_receipt(forged, Notary(THIRD))
@@ -39,7 +39,7 @@ def test_nobody_can_testify_for_another(witness: Witness) -> None:
     with pytest.raises(Refused, match="for its own log only"):
         witness.take(THIRD, said(5, 1), 0)
     with pytest.raises(Refused, match="for its own log only"):
-        witness.take(OTHER, wire.Testimony(said(5, 1).head, said(6, 1).signature), 0)
+        witness.take(OTHER, wire.SignedAuditHead(said(5, 1).head, said(6, 1).signature), 0)
 
 
 def test_what_grows_is_witnessed_and_what_is_known_costs_no_row(witness: Witness) -> None:
@@ -58,7 +58,7 @@ def test_what_grows_is_witnessed_and_what_is_known_costs_no_row(witness: Witness
     ],
 )
 def test_an_end_that_goes_back_or_is_another_is_an_alarm_that_outlives_a_restart(
-    witness: Witness, after: wire.Testimony, told: str
+    witness: Witness, after: wire.SignedAuditHead, told: str
 ) -> None:
     witness.take(OTHER, said(5, 1), 0)
     with pytest.raises(Refused, match=told):

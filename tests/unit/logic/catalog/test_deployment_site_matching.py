@@ -7,10 +7,10 @@ import pytest
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.catalog.catalog import Catalog
 from agent.logic.catalog.deployment_site_matching import (
-    Abilities,
     PlacementCandidate,
     Rivals,
     SiteProperties,
+    SiteResources,
     placements,
     unable,
 )
@@ -34,7 +34,7 @@ def among(sites: Sequence[PlacementCandidate]) -> Rivals:
 
 
 def wanted(known: Catalog, me: PlacementCandidate = ME, *others: PlacementCandidate, **can: Any) -> list[ModelVersion]:
-    found = placements(known, me, among(others), Abilities(**can))
+    found = placements(known, me, among(others), SiteResources(**can))
     return [placement.model for placement in found if placement.model is not None]
 
 
@@ -75,7 +75,7 @@ def test_a_deployment_means_a_site_if_every_list_contains_it(options: dict[str, 
 def test_a_site_refuses_only_the_pipelines_whose_packages_it_lacks(replicas, further, told):
     version = replace(model("m"), upstream=f"@transformers/{further}")
     known = catalog(version, Deployment("m", "1", (), replicas=replicas))
-    assert unable(placements(known, ME, among([]), Abilities(missing_packages=(("timm", "get it"),)))) == told
+    assert unable(placements(known, ME, among([]), SiteResources(missing_packages=(("timm", "get it"),)))) == told
 
 
 @pytest.mark.parametrize(
@@ -154,9 +154,9 @@ def test_without_a_gpu_or_the_memory_a_chosen_site_says_that_it_is_unable() -> N
     known = three(accelerator="gpu")
     (placed,) = placements(known, ME)
     assert unable([placed]) == {KEY: "it asks for a gpu, and this site has none"}
-    assert unable(placements(known, ME, abilities=Abilities(accelerators=1))) == {}
+    assert unable(placements(known, ME, abilities=SiteResources(accelerators=1))) == {}
     known = three(memory_bytes_min=8 << 30)
-    (placed,) = placements(known, ME, abilities=Abilities(memory_bytes=4 << 30))
+    (placed,) = placements(known, ME, abilities=SiteResources(memory_bytes=4 << 30))
     assert "8192 MiB of memory, and this site has 4096" in placed.unable
 
 

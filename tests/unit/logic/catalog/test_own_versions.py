@@ -9,7 +9,7 @@ from agent.daemon.models.rollout_status import AdminRollouts
 from agent.logic.catalog.own_versions import OwnVersion
 from agent.logic.catalog.rollout import continued
 from agent.logic.site.gateway_view import view_of
-from agent.logic.site.site_events_and_effects import CollectRequested, Compared, LookedBack, ModelFailed
+from agent.logic.site.site_events_and_effects import BackComparisonEnded, CollectRequested, Compared, ModelFailed
 from agent.wire.catalog_documents import Rollout
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
@@ -44,7 +44,7 @@ class Three:
         return self.nodes[0].site.site_blobs.rollouts.own.by_model["m"]
 
     def look_back(self, *, is_better=True):
-        self.world.feed(self.nodes[0], LookedBack("m", self.own().switch.rollout, is_better))
+        self.world.feed(self.nodes[0], BackComparisonEnded("m", self.own().switch.rollout, is_better))
 
     def loaded(self):
         """The first site's ready versions; those that answer no application are in brackets."""
@@ -236,7 +236,7 @@ def test_a_verdict_on_an_earlier_switch_does_not_count(three):
     earlier = three.own().switch.rollout
     three.publish("3")
     three.find(BETTER)
-    three.world.feed(three.nodes[0], LookedBack("m", earlier, is_previous_better=True))
+    three.world.feed(three.nodes[0], BackComparisonEnded("m", earlier, is_previous_better=True))
     assert three.loaded() == "(2)3"
 
 

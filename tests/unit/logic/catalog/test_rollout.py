@@ -23,7 +23,7 @@ from agent.logic.catalog.rollout import (
 )
 from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.wire.catalog_documents import Deployment, Rollout
-from agent.wire.membership_records import Condition, Gate, RolloutProgress, Stage
+from agent.wire.membership_records import Condition, FailedCheck, RolloutProgress, Stage
 
 VERSION = "m:2"
 ID = b"rollout8"
@@ -132,7 +132,7 @@ def test_observation_begins_when_the_version_is_ready_and_anew_when_it_was_lost(
 
 
 def test_a_version_that_is_refused_or_crashes_fails_at_once_and_for_good() -> None:
-    for state, gate in (("refused", Gate.REFUSED), ("crashed", Gate.CRASH)):
+    for state, gate in (("refused", FailedCheck.REFUSED), ("crashed", FailedCheck.CRASH)):
         one = part(FIRST, Stage.TRYING)
         one.step(TERMS, peers(FIRST), LocalVersion(state, "golden: no"), 0.0)  # type: ignore[arg-type]
         assert one.state == RolloutState(Stage.FAILED, gate, "golden: no")
@@ -149,7 +149,7 @@ def test_only_what_the_new_version_did_since_it_began_is_judged() -> None:
     assert one.trial == RolloutProgress(ID, Stage.TRYING, 64, measured=Condition.ERRORS)
     one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=RequestCounts(700, 410)), 2.0)
     assert stage_of(one) is Stage.FAILED
-    assert one.state.gate is Gate.ERRORS
+    assert one.state.gate is FailedCheck.ERRORS
 
 
 @pytest.mark.parametrize("stage", [Stage.WAITING, Stage.TRYING], ids=["at its turn", "after a restart"])
@@ -157,7 +157,7 @@ def test_errors_count_that_come_before_the_site_has_seen_that_the_version_is_rea
     rollout = part(FIRST, stage)
     rollout.step(TERMS, peers(FIRST), LocalVersion("loading"), 0.0)
     rollout.step(TERMS, peers(FIRST), LocalVersion("ready", tried=RequestCounts(6, 6)), 0.5)
-    assert (stage_of(rollout), rollout.state.gate) == (Stage.FAILED, Gate.ERRORS)
+    assert (stage_of(rollout), rollout.state.gate) == (Stage.FAILED, FailedCheck.ERRORS)
 
 
 def test_a_site_that_has_passed_is_still_judged_until_the_rollout_has_ended() -> None:

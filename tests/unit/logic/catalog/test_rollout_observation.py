@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from agent.logic.catalog.rollout import LocalVersion, SiteRollout
 from agent.logic.catalog.rollout_checks import RequestCounts
-from agent.logic.upgrades.release_rollout import ReleasePart
+from agent.logic.upgrades.release_rollout import ReleaseRollout
 from agent.wire.membership_records import Stage
 from tests.unit.logic.catalog.test_rollout import FIRST, ID, READY, TERMS, VERSION, part, peers
 
@@ -55,5 +55,5 @@ def test_an_error_counts_although_the_version_is_down_when_it_is_reported():
 def test_the_short_runs_of_an_agent_that_keeps_crashing_do_not_add_up():
     site = part(FIRST, Stage.TRYING)
     for _ in range(3):
-        site = restart(site, ReleasePart)
+        site = restart(site, ReleaseRollout)
         assert run(site, range(0, 70, 10)) is Stage.TRYING

@@ -7,7 +7,7 @@ from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId, SiteId
 from agent.logic.election.committee_selection import (
     REGIONS_MAX,
-    Seat,
+    CommitteeCandidate,
     choose_committee,
     choose_regions,
     choose_standbys,
@@ -18,11 +18,11 @@ from agent.logic.election.committee_selection import (
 JOB = JobId("mnist-12345678")
 
 
-def seats(*regions: str, tier: str = "edge") -> list[Seat]:
-    return [Seat(SiteId(bytes([number]) * 32), region, tier) for number, region in enumerate(regions)]
+def seats(*regions: str, tier: str = "edge") -> list[CommitteeCandidate]:
+    return [CommitteeCandidate(SiteId(bytes([number]) * 32), region, tier) for number, region in enumerate(regions)]
 
 
-def regions_of(chosen: tuple[SiteId, ...], among: list[Seat]) -> Counter[str]:
+def regions_of(chosen: tuple[SiteId, ...], among: list[CommitteeCandidate]) -> Counter[str]:
     return Counter(seat.region for seat in among if seat.site in chosen)
 
 
@@ -55,7 +55,7 @@ def test_one_region_still_gets_the_largest_committee() -> None:
 
 def test_the_steadier_tier_is_preferred_within_a_region() -> None:
     among = seats("bonn", "kiel", "jena") + [
-        Seat(SiteId(bytes([100 + number]) * 32), region, "core")
+        CommitteeCandidate(SiteId(bytes([100 + number]) * 32), region, "core")
         for number, region in enumerate(("bonn", "kiel", "jena"))
     ]
     assert set(choose_committee(JOB, among, 3)) == {seat.site for seat in among[3:]}
@@ -81,13 +81,19 @@ def test_a_smaller_committee_can_be_asked_for() -> None:
 
 def test_a_substitute_comes_from_a_region_that_has_no_member_left() -> None:
     kept = seats("bonn", "kiel")
-    others = [Seat(SiteId(b"x" * 32), "bonn", "core"), Seat(SiteId(b"y" * 32), "jena", "edge")]
+    others = [
+        CommitteeCandidate(SiteId(b"x" * 32), "bonn", "core"),
+        CommitteeCandidate(SiteId(b"y" * 32), "jena", "edge"),
+    ]
     assert choose_substitute(JOB, kept, others) == SiteId(b"y" * 32)
     assert choose_substitute(JOB, kept, others[::-1]) == SiteId(b"y" * 32)
 
 
 def test_of_one_region_the_steadiest_substitute_is_taken_and_of_none_nobody() -> None:
-    others = [Seat(SiteId(b"x" * 32), "jena", "edge"), Seat(SiteId(b"y" * 32), "jena", "core")]
+    others = [
+        CommitteeCandidate(SiteId(b"x" * 32), "jena", "edge"),
+        CommitteeCandidate(SiteId(b"y" * 32), "jena", "core"),
+    ]
     assert choose_substitute(JOB, seats("bonn"), others) == SiteId(b"y" * 32)
     assert choose_substitute(JOB, seats("bonn"), []) is None
 

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from agent.features.privacy.logic.protections import PrivacyProtections
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.logic.election.committee_selection import Seat
+from agent.logic.election.committee_selection import CommitteeCandidate
 from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.state.effect_queue import Outbox
 from agent.logic.federation.state.events import Ask, JobEffect, JobEvent, Persist, Persisted, Replied, SendReply
@@ -157,7 +157,7 @@ class Around:
         return site in self.gone
 
     def seats(self):
-        return [Seat(site, self.region(site), "core") for site in self.living if not self.is_gone(site)]
+        return [CommitteeCandidate(site, self.region(site), "core") for site in self.living if not self.is_gone(site)]
 
     def is_metered(self, _site):
         return False

@@ -37,7 +37,7 @@ async def ask(sender, call, reply, me=HOLDER, holders=(HOLDER,)):
     [
         (calls.Read("j"), READ),
         (calls.Prepare("j", BALLOT), calls.Promise(BALLOT, BALLOT, PACKED)),
-        (calls.StandingWanted("j"), calls.Standing(PACKED)),
+        (calls.JobProgressRequest("j"), calls.JobProgressReply(PACKED)),
         (calls.Notice("j", 0, 0, HOLDER), calls.NoticeReply(True, metrics=RESULT.metrics)),
     ],
 )

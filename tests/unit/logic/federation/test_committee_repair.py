@@ -6,7 +6,7 @@ import pytest
 
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.election.committee_reconfiguration import CommitteeRoster
-from agent.logic.federation.committee_repair import RETRY, CommitteeChange, MemberReplacement, Remains
+from agent.logic.federation.committee_repair import RETRY, CommitteeChange, MemberReplacement, SurvivingState
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import Ask, FetchBlob, JobEffect, Label, Persist, Recovered
 from agent.logic.federation.state.job_register import Register
@@ -303,6 +303,6 @@ def test_a_recovery_gives_what_it_goes_on_from_to_the_new_committee() -> None:
 
 def test_a_recovery_from_standbys_is_reported_for_the_audit_log():
     bench = Bench(held := value(aggregator=BERT, round=2))
-    bench.committee_change.recover_from(Remains([held], 1), (ME,), 0.0)
+    bench.committee_change.recover_from(SurvivingState([held], 1), (ME,), 0.0)
     bench.settle()
     assert bench.recoveries == [Recovered(THE_JOB.id, 2)]

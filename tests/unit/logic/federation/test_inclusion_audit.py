@@ -6,10 +6,10 @@ from agent.foundation.ids import Digest
 from agent.logic.federation.inclusion_audit import UpdateAudit, verify, verify_region
 from agent.logic.federation.rounds.participant import Update
 from agent.logic.federation.state.job_register_transitions import (
-    Above,
     Contribution,
     Contributions,
     JobValue,
+    ParentRound,
     blob_digest,
 )
 from agent.wire.messagepack_codec import pack, unpack
@@ -130,7 +130,7 @@ def a_region() -> tuple[JobValue, dict[Digest, bytes]]:
         replace(rounds[2], base=digest("n2"), parameters=digest("n3")),
     ]
     last, blobs = a_chain(*made)
-    above = Above(0, 1, digest("g1"), 1)
+    above = ParentRound(0, 1, digest("g1"), 1)
     held = value(round=3, contributions=last, parameters=digest("n3"), above=above)
     return held, blobs
 

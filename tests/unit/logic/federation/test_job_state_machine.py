@@ -39,9 +39,9 @@ from agent.wire.mesh_calls import (
     Accept,
     Accepted,
     Ballot,
-    Buried,
     Declined,
     Done,
+    JobTombstone,
     Keep,
     Notice,
     NoticeReply,
@@ -540,9 +540,9 @@ def test_a_member_that_forgot_its_promises_does_not_vote() -> None:
 def test_a_site_that_was_away_takes_the_end_from_a_tombstone_and_asks_nobody_more() -> None:
     bench, effects = follower(value(round=1, contributions=contributions(1)[0]), ANNA)
     assert of(effects, FetchBlob), "what round 1 counted is sought"
-    told = Buried(JOB, "finished", 3, digest("model"), 9)
+    told = JobTombstone(JOB, "finished", 3, digest("model"), 9)
 
-    def answer(reply: Buried) -> bool:
+    def answer(reply: JobTombstone) -> bool:
         """Whoever is asked says so, for a minute."""
         until = bench.now + 60.0
         while bench.machine.wake_at() <= until:
@@ -591,7 +591,7 @@ def test_who_has_not_heard_of_the_cancellation_is_told_by_the_committee() -> Non
     bench = alone()
     bench.step(Cancelled())
     told = answered(bench.step(Called(5, ANNA, Read(JOB))))
-    assert isinstance(told, Buried)
+    assert isinstance(told, JobTombstone)
     assert told.end == "cancelled"
 
 

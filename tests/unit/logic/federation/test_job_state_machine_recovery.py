@@ -26,13 +26,13 @@ from agent.logic.federation.state.events import (
     Trained,
 )
 from agent.logic.federation.state.history import RoundHistory
-from agent.logic.federation.state.job_register_transitions import Above, Contribution, encode_value
+from agent.logic.federation.state.job_register_transitions import Contribution, ParentRound, encode_value
 from agent.logic.federation.state.region import regional
 from agent.logic.federation.state.tombstone import ended
 from agent.logic.identity.claims import is_job_id
 from agent.logic.site.jobs import SiteJobs
 from agent.wire.catalog_documents import Region
-from agent.wire.mesh_calls import CALLS, Ballot, Buried, Keep, Notice, Read, ReadReply
+from agent.wire.mesh_calls import CALLS, Ballot, JobTombstone, Keep, Notice, Read, ReadReply
 from tests.unit.logic.federation.federated_site import (
     ANNA,
     BERT,
@@ -114,7 +114,7 @@ def test_a_recovery_goes_on_when_the_furthest_value_names_what_nobody_has() -> N
 # --- tombstones ----------------------------------------------------------------------------------
 def test_an_end_from_a_tombstone_carries_nothing_on() -> None:
     last = value(round=1, carried=digest("momenta"))
-    done = ended(Buried(JOB, "finished", 3, digest("model"), 9), last, JOB, ME, has_history=False)
+    done = ended(JobTombstone(JOB, "finished", 3, digest("model"), 9), last, JOB, ME, has_history=False)
     assert done.carried is None, "a model's worth of momenta stays with a job that is over"
 
 
@@ -126,7 +126,7 @@ def test_an_update_that_nobody_can_tell_of_any_more_goes() -> None:
     until = bench.now + 60.0
     while bench.machine.wake_at() <= until:
         for ask in asked(bench.wake(), Read):
-            bench.reply(ask, Buried(JOB, "finished", 3, digest("model"), 9))
+            bench.reply(ask, JobTombstone(JOB, "finished", 3, digest("model"), 9))
     assert bench.machine.is_settled
     assert bench.machine.participant.kept == set(), "kept until 500 more jobs are over"
 
@@ -158,7 +158,7 @@ def test_a_region_seeks_no_rounds_of_a_job_that_left_a_tombstone() -> None:
                     later += site_jobs.blob(BlobFailed(effect.digest, ""), now)
                 elif isinstance(effect, Ask):
                     is_whole = effect.message.job == JOB
-                    told = Buried(JOB, "finished", 3, digest("model"), 9) if is_whole else None
+                    told = JobTombstone(JOB, "finished", 3, digest("model"), 9) if is_whole else None
                     later += site_jobs.replied(Replied(effect.call, told), now) or []
             effects = later
     assert site_jobs.machines[JOB].is_over
@@ -184,7 +184,7 @@ def test_a_region_whose_register_was_recovered_is_no_finding() -> None:
         replace(rounds[0], base=digest("g0"), parameters=digest("n1"), above=1),
         replace(rounds[1], base=digest("g2"), parameters=digest("n2 anew"), above=3),
     )
-    above = Above(0, 2, digest("g2"), 1)
+    above = ParentRound(0, 2, digest("g2"), 1)
     region = value(round=2, contributions=last, parameters=digest("n2 anew"), above=above, recoveries=1)
     whole, more = inclusion.a_whole(
         inclusion.of_region("n1", 0, 1), inclusion.of_region("n3", 1, 3), inclusion.of_region("n2 anew", 1, 2)
@@ -229,7 +229,7 @@ def test_a_site_that_holds_no_register_cannot_name_its_holders() -> None:
         for ask in asked(bench.wake(), Read):
             asked_of.add(ask.site)
             if ask.site == evil:
-                bench.reply(ask, Buried(JOB, "finished", 3, digest("poison"), 9))
+                bench.reply(ask, JobTombstone(JOB, "finished", 3, digest("poison"), 9))
             else:
                 held = encode_value(value(round=1))
                 bench.reply(ask, ReadReply(Ballot(3, b"x" * 48), held))
@@ -248,7 +248,7 @@ def test_who_was_away_learns_the_end_after_the_committee_has_changed() -> None:
             for ask in asks:
                 told += ask.site == dora
                 is_known = ask.site == dora
-                buried = Buried(JOB, "finished", 3, digest("m"), 9)
+                buried = JobTombstone(JOB, "finished", 3, digest("m"), 9)
                 effects += bench.reply(ask, buried if is_known else None)
     assert bench.machine.is_over, f"a living site said {told} times that the job is over"
     assert told >= 20, "not at its first word: it may lie"

@@ -4,7 +4,7 @@ import pytest
 
 from agent.logic.hardware.baseline_version_comparison import drift, version_key
 from agent.logic.hardware.facts import Fact, Facts
-from agent.logic.hardware.machine_type_profiles import BaselinePart, Profile
+from agent.logic.hardware.machine_type_profiles import BaselineSection, Profile
 
 
 @pytest.mark.parametrize(
@@ -32,7 +32,7 @@ def test_a_zero_at_the_end_does_not_count() -> None:
     ],
 )
 def test_a_version_is_judged_against_its_baseline(found: str | None, state: str) -> None:
-    entry = BaselinePart(fact="dmi.bios_version", min="36.3", blocked=("36.4.*",))
+    entry = BaselineSection(fact="dmi.bios_version", min="36.3", blocked=("36.4.*",))
     profile = Profile(schema=1, name="p", title="", baseline=MappingProxyType({"bios": entry}))
     facts = Facts.of([Fact("dmi.bios_version", found)] if found else [])
     (judged,) = drift(profile, facts)

@@ -3,9 +3,9 @@
 from random import Random
 
 from agent.logic.hardware.load_shedding import POWER_REST_S, UNKNOWN_S, Throttle, Throttling
-from agent.logic.hardware.machine_type_profiles import ThermalPart
+from agent.logic.hardware.machine_type_profiles import ThermalSection
 
-HOT = ThermalPart(zones=("*",), warn_c=80, throttle_c=88, stop_c=95, hysteresis_c=6)
+HOT = ThermalSection(zones=("*",), warn_c=80, throttle_c=88, stop_c=95, hysteresis_c=6)
 
 
 def steps(throttle, readings):

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from agent.foundation.errors import ConfigError
-from agent.logic.hardware.machine_type_profiles import MatchPart, parse_profile
+from agent.logic.hardware.machine_type_profiles import MatchSection, parse_profile
 
 HEAD = 'schema = 1\nname = "a"\ntitle = "A"\n'
 
@@ -35,4 +35,4 @@ def test_a_wrong_profile_is_refused(text: str, expected: str) -> None:
 def test_the_manual_names_every_condition() -> None:
     manual = (Path(__file__).parents[4] / "docs/configuration.md").read_text()
     example = manual.partition("## Hardware profiles")[2]
-    assert all(field.name in example for field in fields(MatchPart))
+    assert all(field.name in example for field in fields(MatchSection))

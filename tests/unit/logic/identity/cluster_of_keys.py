@@ -21,7 +21,7 @@ from agent.logic.identity.claims import Claims
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import Genesis
 from agent.logic.identity.trust_log_signing import sign_entry
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 
 NOW = datetime(2026, 5, 1, 12, 0, tzinfo=UTC)
 
@@ -34,7 +34,7 @@ class Member:
     private: Ed25519PrivateKey
     gossip: X25519PrivateKey
     claims: Claims
-    passport: Passport
+    passport: CertificateChain
 
 
 class Cluster:
@@ -59,13 +59,13 @@ class Cluster:
         claims = self.claims(name, gossip_key=gossip.public_key().public_bytes_raw())
         issuer = issuer or self.issuer
         leaf = issue_site(issuer, private.public_key(), claims, now)
-        passport = Passport((leaf, issuer.certificate))
+        passport = CertificateChain((leaf, issuer.certificate))
         return Member(site_id(private.public_key()), private, gossip, claims, passport)
 
-    def certified(self, member: Member, claims: Claims, now: datetime = NOW) -> Passport:
+    def certified(self, member: Member, claims: Claims, now: datetime = NOW) -> CertificateChain:
         """Another passport of a member's key."""
         leaf = issue_site(self.issuer, member.private.public_key(), claims, now)
-        return Passport((leaf, self.issuer.certificate))
+        return CertificateChain((leaf, self.issuer.certificate))
 
     def log(self, *jurisdictions: str) -> TrustLog:
         log = TrustLog(self.id)

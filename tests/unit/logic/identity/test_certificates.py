@@ -30,18 +30,18 @@ from agent.logic.identity.certificates import (
     site_uri,
     verify_passport,
 )
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 
 CLUSTER = Cluster()
 SITE = CLUSTER.site()
 ROOT = CLUSTER.root.certificate
 
 
-def verify(passport: Passport, now: datetime = NOW, revoked: tuple[bytes, ...] = ()) -> object:
+def verify(passport: CertificateChain, now: datetime = NOW, revoked: tuple[bytes, ...] = ()) -> object:
     return verify_passport(passport, ROOT, now, revoked)
 
 
-def rebuilt(member: Member, issuer: IssuerKey = CLUSTER.issuer, **changes: Any) -> Passport:
+def rebuilt(member: Member, issuer: IssuerKey = CLUSTER.issuer, **changes: Any) -> CertificateChain:
     """The member's leaf with parts exchanged, signed by a real issuer that does as it is told."""
     leaf = x509.load_der_x509_certificate(member.passport.chain[0])
     builder = (
@@ -58,7 +58,7 @@ def rebuilt(member: Member, issuer: IssuerKey = CLUSTER.issuer, **changes: Any) 
         if value is not None:
             builder = builder.add_extension(value, critical=extension.critical)
     der = builder.sign(issuer.private_key, None).public_bytes(Encoding.DER)
-    return Passport((der, issuer.certificate))
+    return CertificateChain((der, issuer.certificate))
 
 
 def test_a_passport_proves_the_site_and_everything_the_issuer_said_of_it() -> None:
@@ -108,27 +108,27 @@ def test_a_site_of_another_cluster_is_refused_even_with_our_issuer_beside_it() -
     with pytest.raises(Refused, match=r"not signed by its issuer|names another issuer"):
         verify(stranger.passport)
     with pytest.raises(Refused, match="edge-9 belongs to another cluster"):
-        verify(Passport((stranger.passport.chain[0], CLUSTER.issuer.certificate)))
+        verify(CertificateChain((stranger.passport.chain[0], CLUSTER.issuer.certificate)))
 
 
 def test_an_issuer_cannot_certify_for_another_cluster() -> None:
     claims = CLUSTER.claims(cluster=bytes(range(32)))
     leaf = issue_site(CLUSTER.issuer, SITE.private.public_key(), claims, NOW)
     with pytest.raises(Refused, match="belongs to another cluster"):
-        verify(Passport((leaf, CLUSTER.issuer.certificate)))
+        verify(CertificateChain((leaf, CLUSTER.issuer.certificate)))
 
 
 def test_a_certificate_signed_by_a_site_instead_of_an_issuer_is_refused() -> None:
     forged = IssuerKey(SITE.private, SITE.passport.chain[0])
     leaf = issue_site(forged, CLUSTER.key().public_key(), CLUSTER.claims("evil"), NOW)
     with pytest.raises((Refused, Malformed)):
-        verify(Passport((leaf, SITE.passport.chain[0])))
+        verify(CertificateChain((leaf, SITE.passport.chain[0])))
 
 
 def test_a_leaf_shown_with_another_issuer_than_its_own_is_refused() -> None:
     second = make_issuer(CLUSTER.root, CLUSTER.entropy, NOW)
     with pytest.raises(Refused, match="not from the issuer that is sent"):
-        verify(Passport((SITE.passport.chain[0], second.certificate)))
+        verify(CertificateChain((SITE.passport.chain[0], second.certificate)))
 
 
 def test_an_issuer_that_lies_about_the_signature_is_found() -> None:
@@ -163,7 +163,7 @@ def test_a_name_that_could_be_a_path_is_malformed_although_its_issuer_signed_it(
     claims = CLUSTER.claims("../../etc")
     leaf = issue_site(CLUSTER.issuer, SITE.private.public_key(), claims, NOW)
     with pytest.raises(Malformed, match="invalid name"):
-        verify(Passport((leaf, CLUSTER.issuer.certificate)))
+        verify(CertificateChain((leaf, CLUSTER.issuer.certificate)))
 
 
 def test_an_issuer_without_the_name_constraint_is_malformed_although_the_root_signed_it() -> None:
@@ -182,7 +182,7 @@ def test_an_issuer_without_the_name_constraint_is_malformed_although_the_root_si
             builder = builder.add_extension(extension.value, critical=extension.critical)
     der = builder.sign(CLUSTER.root.private_key, None).public_bytes(Encoding.DER)
     with pytest.raises(Malformed, match="name constraint"):
-        verify(Passport((SITE.passport.chain[0], der)))
+        verify(CertificateChain((SITE.passport.chain[0], der)))
 
 
 def test_an_issuer_certifies_no_longer_than_it_lives_itself() -> None:
@@ -235,7 +235,7 @@ def test_no_change_of_a_byte_makes_a_passport_pass_or_raises_anything_else(data:
     der[position] ^= flip
     chain[index] = bytes(der)
     with pytest.raises((Malformed, Refused)):
-        verify(Passport(tuple(chain)))
+        verify(CertificateChain(tuple(chain)))
 
 
 def test_a_certificate_has_one_encoding_only():
@@ -243,10 +243,10 @@ def test_a_certificate_has_one_encoding_only():
     for _ in range(20):  # half of all signatures end in a zero bit, which may be called unused
         leaf, *others = CLUSTER.site().passport.chain
         with pytest.raises(Malformed):
-            verify(Passport((leaf[:-65] + b"\1" + leaf[-64:], *others)))
+            verify(CertificateChain((leaf[:-65] + b"\1" + leaf[-64:], *others)))
 
 
 @given(st.lists(st.binary(max_size=200), max_size=3))
 def test_a_passport_of_arbitrary_bytes_is_malformed(chain: list[bytes]) -> None:
     with pytest.raises(Malformed):
-        verify(Passport(tuple(chain)))
+        verify(CertificateChain(tuple(chain)))

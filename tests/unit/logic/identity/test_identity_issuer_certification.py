@@ -10,7 +10,7 @@ from agent.logic.identity.certificates import IssuerKey, issue_site, key_id, ver
 from agent.logic.identity.issuer_certification import certify_request, check_issuer_request, make_issuer_request
 from agent.logic.identity.trust_log_entries import RemoveIssuer
 from agent.logic.identity.trust_log_signing import sign_entry, sign_revocation
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 
 CLUSTER = Cluster()
 PARIS = CLUSTER.site("paris")
@@ -27,7 +27,7 @@ def test_the_root_certifies_the_key_and_what_it_then_signs_is_a_member() -> None
     assert issuer.site == PARIS.site
     other = CLUSTER.key()
     leaf = issue_site(IssuerKey(KEY, issuer.certificate), other.public_key(), PARIS.claims, NOW)
-    passport = Passport((leaf, issuer.certificate))
+    passport = CertificateChain((leaf, issuer.certificate))
     proven = verify_passport(passport, CLUSTER.root.certificate, NOW, log.revoked())
     assert proven.issuer == key_id(KEY.public_key())
 
@@ -46,7 +46,7 @@ def test_a_request_counts_only_for_the_keys_that_signed_it() -> None:
         with pytest.raises(Refused, match="is not signed by"):
             check_issuer_request(forged, log)
     with pytest.raises(Malformed):
-        check_issuer_request(replace(REQUEST, passport=Passport((b"no", b"no"))), log)
+        check_issuer_request(replace(REQUEST, passport=CertificateChain((b"no", b"no"))), log)
 
 
 def test_strangers_and_revoked_sites_are_not_made_issuers() -> None:

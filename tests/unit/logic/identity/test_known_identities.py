@@ -15,7 +15,7 @@ from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import RemoveIssuer
 from agent.logic.identity.trust_log_signing import sign_entry, sign_revocation
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 
 
 def roll_of(cluster: Cluster) -> tuple[KnownIdentities, TrustLog]:
@@ -23,11 +23,11 @@ def roll_of(cluster: Cluster) -> tuple[KnownIdentities, TrustLog]:
     return KnownIdentities(cluster.root.certificate, log), log
 
 
-def renewed(cluster: Cluster, member: Member, days: int) -> Passport:
+def renewed(cluster: Cluster, member: Member, days: int) -> CertificateChain:
     gossip = X25519PrivateKey.from_private_bytes(cluster.entropy(32)).public_key()
     claims = replace(member.claims, gossip_key=gossip.public_bytes_raw())
     leaf = issue_site(cluster.issuer, member.private.public_key(), claims, NOW + timedelta(days=days))
-    return Passport((leaf, cluster.issuer.certificate))
+    return CertificateChain((leaf, cluster.issuer.certificate))
 
 
 def revoke(cluster: Cluster, log: TrustLog, site: SiteId) -> None:
@@ -141,7 +141,7 @@ def test_a_full_roll_makes_room_by_forgetting_a_revoked_site_only(monkeypatch: p
 def test_an_empty_passport_is_malformed() -> None:
     identities, _ = roll_of(Cluster())
     with pytest.raises(Malformed):
-        identities.admit(Passport(()), NOW)
+        identities.admit(CertificateChain(()), NOW)
 
 
 def test_the_notary_knows_its_own_signature_and_those_of_sites_on_the_roll() -> None:

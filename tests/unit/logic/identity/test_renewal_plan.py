@@ -20,11 +20,11 @@ from agent.logic.identity.renewal_plan import (
     RenewalAddress,
     RenewalPlan,
     RenewalRefused,
+    RenewalRequested,
     RoundEnded,
-    Wanted,
 )
 from agent.logic.identity.renewal_protocol import renew_myself
-from agent.wire.membership_records import Endpoint, Passport
+from agent.wire.membership_records import CertificateChain, Endpoint
 
 CLUSTER = Cluster()
 EDGE = CLUSTER.site("edge")
@@ -187,8 +187,8 @@ def test_with_nobody_to_ask_it_says_so_and_tries_again() -> None:
 
 def test_the_operator_need_not_wait() -> None:
     machine = plan(candidate(1))
-    assert asked(machine.step(Wanted(), START)) == candidate(1)
-    assert machine.step(Wanted(), START) == []  # the round under way answers both
+    assert asked(machine.step(RenewalRequested(), START)) == candidate(1)
+    assert machine.step(RenewalRequested(), START) == []  # the round under way answers both
     assert machine.step(RenewalRefused(candidate(1), "it is down"), START) == [RoundEnded("10.0.0.1:7411: it is down")]
 
 
@@ -198,7 +198,7 @@ def test_a_site_with_an_issuer_key_certifies_itself_and_asks_nobody() -> None:
     due = machine.wake_at()
     assert machine.step(Woke(), due) == [CertifyMyself()]
     now = NOW + timedelta(seconds=due - START)
-    told = read_passport(Passport(renew_myself(CLUSTER.issuer, identity(), now)), CLUSTER.root.certificate)
+    told = read_passport(CertificateChain(renew_myself(CLUSTER.issuer, identity(), now)), CLUSTER.root.certificate)
     machine.step(Granted(told), due)
     later = machine.wake_at()
     assert later > due + 4 * DAY_S

@@ -21,7 +21,7 @@ from agent.logic.identity.renewal_protocol import (
 )
 from agent.logic.identity.trust_log_entries import AddIssuer, RemoveIssuer
 from agent.logic.identity.trust_log_signing import sign_entry, sign_revocation
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import pack, unpack
 
 CLUSTER = Cluster()
@@ -37,7 +37,7 @@ def asked(days: float = 5.0) -> RenewalRequest:
 def test_any_issuer_renews_with_the_same_claims() -> None:
     second, now = make_issuer(CLUSTER.root, CLUSTER.entropy, NOW), NOW + timedelta(days=5)
     reply = renew(second, HUB.site, unpack(RenewalRequest, pack(asked())), LOG, now)
-    identity = verify_passport(Passport(reply.chain), ROOT, now, ())
+    identity = verify_passport(CertificateChain(reply.chain), ROOT, now, ())
     assert (identity.site, identity.claims) == (EDGE.site, EDGE.claims)
     assert identity.not_after == now + SITE_LIFE
 
@@ -46,7 +46,7 @@ def test_the_gossip_key_can_be_exchanged() -> None:
     fresh = X25519PrivateKey.from_private_bytes(CLUSTER.entropy(32))
     request = make_renewal(HUB.site, EDGE.passport, EDGE.private, fresh, NOW)
     reply = renew(CLUSTER.issuer, HUB.site, request, LOG, NOW)
-    identity = verify_passport(Passport(reply.chain), ROOT, NOW, ())
+    identity = verify_passport(CertificateChain(reply.chain), ROOT, NOW, ())
     assert identity.claims.gossip_key == fresh.public_key().public_bytes_raw()
 
 
@@ -88,7 +88,7 @@ def test_the_life_that_was_granted_is_kept() -> None:
     now = NOW + timedelta(minutes=20)
     request = make_renewal(HUB.site, passport, EDGE.private, EDGE.gossip, now)
     reply = renew(CLUSTER.issuer, HUB.site, request, LOG, now)
-    identity = verify_passport(Passport(reply.chain), ROOT, now, ())
+    identity = verify_passport(CertificateChain(reply.chain), ROOT, now, ())
     assert identity.not_after == now + timedelta(hours=1)
     assert identity.renew_at() == now + timedelta(minutes=20)
 

@@ -1,10 +1,10 @@
 """Records and members for tests of sites behind NAT."""
 
 from agent.logic.membership.member import Member
-from agent.wire.membership_records import Closed, Endpoint, Feature, SiteRecord
+from agent.wire.membership_records import Endpoint, Feature, InboundBlock, SiteRecord
 from tests.unit.logic.membership.mesh_of_statements import record, signed, site
 
-HIDDEN = int(Closed.MESH | Closed.DATA)
+HIDDEN = int(InboundBlock.MESH | InboundBlock.DATA)
 NEW = int(Feature.ONE_PORT | Feature.RELAY)
 
 

@@ -7,7 +7,15 @@ from mesh_of_statements import Notary, record, signed, site
 
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import Woke
-from agent.logic.membership.events import Heard, Introduced, SendGossip, SwimEffect, SwimEvent, SyncEnded, SyncWith
+from agent.logic.membership.events import (
+    GossipReceived,
+    Introduced,
+    SendGossip,
+    SwimEffect,
+    SwimEvent,
+    SyncEnded,
+    SyncWith,
+)
 from agent.logic.membership.settings import Settings
 from agent.logic.membership.swim import Swim
 from agent.wire.gossip import Ack, Gossip, Ping
@@ -55,7 +63,7 @@ class OneSite:
         name = self.names.get(effect.target)
         if name is None or name in self.silent | self.mute:
             return None
-        return Heard(effect.target, Ack(effect.message.number, effect.target))
+        return GossipReceived(effect.target, Ack(effect.message.number, effect.target))
 
     def run(self, for_s: float) -> None:
         """Let virtual time pass, waking the machine whenever it asks."""
@@ -66,7 +74,7 @@ class OneSite:
         self.now = until
 
     def hear(self, sender: str, *statements: SiteRecord | Accusation) -> list[SwimEffect]:
-        return self.step(Heard(site(sender), Gossip(tuple(map(signed, statements)))))
+        return self.step(GossipReceived(site(sender), Gossip(tuple(map(signed, statements)))))
 
     @property
     def health(self) -> int:

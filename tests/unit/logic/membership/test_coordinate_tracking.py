@@ -10,11 +10,11 @@ from one_site import OneSite
 from agent.logic.membership.coordinate_tracking import FRESH_S, PUBLISH_S_MAX, REMEMBER_S, CoordinateTracker
 from agent.logic.membership.coordinates import Coordinate
 from agent.logic.membership.events import (
-    Heard,
+    GossipReceived,
     Introduced,
     LocalChanged,
     RecordChanged,
-    RememberPlace,
+    RememberCoordinate,
     SendGossip,
     SwimEffect,
 )
@@ -86,22 +86,22 @@ def test_the_place_is_written_to_disk_at_most_once_a_minute() -> None:
     rig = Rig()
     for turn in range(600):
         rig.measure(0.02 + 0.08 * (turn // 30 % 2))
-    written = rig.made(RememberPlace)
+    written = rig.made(RememberCoordinate)
     assert 2 <= len(written) <= 600 / REMEMBER_S + 1
     assert all(Coordinate.unpack(record.coordinate) is not None for record in written)
 
 
 def test_the_first_place_is_written_as_soon_as_it_is_known() -> None:
     rig = Rig()
-    while not rig.made(RememberPlace):
+    while not rig.made(RememberCoordinate):
         rig.measure(0.05)
         assert rig.now < REMEMBER_S
-    (first,) = rig.made(RememberPlace)
+    (first,) = rig.made(RememberCoordinate)
     assert not Coordinate.is_vague(first.coordinate)
     again = Rig(first.coordinate)
     for _ in range(int(REMEMBER_S) - 2):
         again.measure(0.2)
-    assert not again.made(RememberPlace), "after a restart it is known already"
+    assert not again.made(RememberCoordinate), "after a restart it is known already"
 
 
 def test_a_place_that_waits_for_another_change_makes_no_record_of_its_own() -> None:
@@ -165,7 +165,7 @@ def test_a_probe_is_answered_with_the_place_while_no_record_tells_it() -> None:
     one = OneSite()
     one.run(3)
     one.effects.clear()
-    one.step(Heard(site("b"), Ping(42)))
+    one.step(GossipReceived(site("b"), Ping(42)))
     (answer,) = [e.message for e in one.made(SendGossip) if isinstance(e.message, Ack)]
     assert answer.coordinate == one.swim.coordinate.pack()
 

@@ -2,7 +2,7 @@ from mesh_of_statements import BOOT, accusation, record, signed, site
 from one_site import OneSite, opened
 
 from agent.logic.membership.detector import LocalHealth
-from agent.logic.membership.events import Heard, Introduced, PortRefused, SendGossip
+from agent.logic.membership.events import GossipReceived, Introduced, PortRefused, SendGossip
 from agent.wire.gossip import Ack, Nack, Ping, PingRequest
 from agent.wire.membership_records import Accusation
 
@@ -49,7 +49,7 @@ def test_an_ack_through_a_relay_saves_the_member_and_marks_it_relayed() -> None:
     one.silent = {"a"}
     asked = until_indirect(one, "a")
     relay = asked[0]
-    one.step(Heard(relay.target, Ack(relay.message.number, site("a"))))  # type: ignore[union-attr]
+    one.step(GossipReceived(relay.target, Ack(relay.message.number, site("a"))))  # type: ignore[union-attr]
     one.run(0.6)
     assert one.state("a") == "alive"
     assert one.swim.members()[site("a")].is_relayed
@@ -62,9 +62,9 @@ def test_an_ack_from_somebody_who_was_not_asked_saves_nobody() -> None:
     number = asked[0].message.number  # type: ignore[union-attr]
     outsider = next(n for n in "bcd" if site(n) not in {e.target for e in asked} or n == "d")
     if site(outsider) in {e.target for e in asked}:
-        one.step(Heard(site(outsider), Ack(number, site("b"))))
+        one.step(GossipReceived(site(outsider), Ack(number, site("b"))))
     else:
-        one.step(Heard(site(outsider), Ack(number, site("a"))))
+        one.step(GossipReceived(site(outsider), Ack(number, site("a"))))
     one.run(0.6)
     assert one.state("a") == "suspect"
 
@@ -77,7 +77,7 @@ def test_missing_nacks_hurt_our_health_and_nacks_do_not() -> None:
         before = bench.health
         if answers:
             for request in asked:
-                bench.step(Heard(request.target, Nack(request.message.number)))  # type: ignore[union-attr]
+                bench.step(GossipReceived(request.target, Nack(request.message.number)))  # type: ignore[union-attr]
         while bench.state("a") == "alive":
             bench.run(0.02)
         bench.effects.clear()
@@ -88,7 +88,7 @@ def test_a_relay_passes_the_ack_on() -> None:
     one = OneSite()
     one.run(3)
     one.effects.clear()
-    one.step(Heard(site("b"), PingRequest(42, site("a"))))
+    one.step(GossipReceived(site("b"), PingRequest(42, site("a"))))
     acks = [e for e in one.made(SendGossip) if isinstance(e.message, Ack)]
     assert [(e.target, e.message.number, e.message.subject) for e in acks] == [  # type: ignore[union-attr]
         (site("b"), 42, site("a"))
@@ -100,7 +100,7 @@ def test_a_relay_without_an_answer_sends_a_nack_with_what_it_knows() -> None:
     one.hear("c", accusation("c", "a"))
     one.silent = {"a"}
     one.effects.clear()
-    one.step(Heard(site("b"), PingRequest(42, site("a"))))
+    one.step(GossipReceived(site("b"), PingRequest(42, site("a"))))
     one.run(0.4)
     nacks = [e.message for e in one.made(SendGossip) if isinstance(e.message, Nack)]
     assert [nack.number for nack in nacks] == [42]
@@ -112,7 +112,7 @@ def test_nobody_is_relayed_to_us_or_to_the_asker() -> None:
     one.run(3)
     one.effects.clear()
     for subject in ("me", "b", "stranger"):
-        one.step(Heard(site("b"), PingRequest(42, site(subject))))
+        one.step(GossipReceived(site("b"), PingRequest(42, site(subject))))
     assert [e for e in one.made(SendGossip) if isinstance(e.message, Ping)] == []
 
 
@@ -170,7 +170,7 @@ def test_a_member_heard_during_the_probe_is_not_accused() -> None:
     one.silent = {"a"}
     asked = until_indirect(one, "a")
     assert asked
-    one.step(Heard(site("a"), Ping(9)))
+    one.step(GossipReceived(site("a"), Ping(9)))
     one.run(1)
     assert one.state("a") == "alive"
 

@@ -5,7 +5,7 @@ from mesh_of_statements import site
 from one_site import OneSite
 
 from agent.logic.membership.coordinates import COORDINATE_BYTES, Coordinate
-from agent.logic.membership.events import Heard, LoopLagged, PortRefused, SendGossip, SwimEvent
+from agent.logic.membership.events import GossipReceived, LoopLagged, PortRefused, SendGossip, SwimEvent
 from agent.logic.membership.settings import Settings
 from agent.wire.gossip import Ack, Ping
 
@@ -30,7 +30,7 @@ class Distant(OneSite):
         if isinstance(effect.message, Ping):
             number = effect.message.number
             self.sent.append((self.now, number))
-            answer: SwimEvent = Heard(site("a"), Ack(number, site("a"), coordinate=HERE))
+            answer: SwimEvent = GossipReceived(site("a"), Ack(number, site("a"), coordinate=HERE))
             if self.is_gone:
                 answer = PortRefused(site("a"))
             self.arrivals.append((self.now + self.trip_s, answer))

@@ -5,7 +5,7 @@ import pytest
 
 from agent.logic.membership import home_relay_selection as module
 from agent.logic.membership.gossip_paths import GossipPaths
-from agent.logic.membership.home_relay_selection import MOVE_AFTER_S, HomeCandidate, HomeSelection
+from agent.logic.membership.home_relay_selection import MOVE_AFTER_S, HomeRelayCandidate, HomeRelaySelection
 from agent.wire.membership_records import Address, Endpoint
 from tests.unit.logic.membership.hubs_and_shops import hub, members, shop
 from tests.unit.logic.membership.mesh_of_statements import site
@@ -14,11 +14,11 @@ A, B, C = map(site, "abc")
 
 
 def relay(name, rtt_ms, region="north", *, is_alive=True, is_public=True, may_carry=True):
-    return HomeCandidate(site(name), region, rtt_ms / 1000, is_alive, is_public, may_carry)
+    return HomeRelayCandidate(site(name), region, rtt_ms / 1000, is_alive, is_public, may_carry)
 
 
 def at_home(*candidates, is_metered=False):
-    selection = HomeSelection(Random(1), is_metered=is_metered)
+    selection = HomeRelaySelection(Random(1), is_metered=is_metered)
     return selection, selection.choose(candidates, (), 0.0)
 
 
@@ -118,7 +118,7 @@ def test_a_callable_site_has_homes_until_udp_has_worked_for_a_while():
 
 def test_sites_spread_over_relays_at_equal_distances():
     equal = [relay(name, 1000) for name in "abc"]
-    chosen = [HomeSelection(Random(n), is_metered=False).choose(equal, (), 0.0) for n in range(20)]
+    chosen = [HomeRelaySelection(Random(n), is_metered=False).choose(equal, (), 0.0) for n in range(20)]
     assert len(set(map(frozenset, chosen))) == 3
 
 
@@ -146,7 +146,7 @@ class ManyRelays:
 
     def __init__(self):
         self.relays = [relay(f"r{number}", 10 + number) for number in range(500)]
-        self.record, self.selection = shop("shop"), HomeSelection(Random(1), is_metered=False)
+        self.record, self.selection = shop("shop"), HomeRelaySelection(Random(1), is_metered=False)
         self.paths = GossipPaths(lambda: self.record, members())
         self.homes, self.read, self.now = (), 0, 0.0
 

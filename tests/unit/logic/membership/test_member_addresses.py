@@ -2,7 +2,7 @@ import pytest
 
 from agent.foundation.private_addresses import is_private
 from agent.logic.membership.member_addresses import addresses_of, can_relay, has_older, is_off_limits, is_reachable
-from agent.wire.membership_records import Address, Closed, Feature
+from agent.wire.membership_records import Address, Feature, InboundBlock
 from tests.unit.logic.membership.hubs_and_shops import HIDDEN, hub, members, shop
 
 
@@ -49,16 +49,16 @@ def test_a_site_is_at_its_announced_addresses_or_its_endpoint_or_nowhere():
     named = (Address("hub.example.org", 443),)
     assert addresses_of(hub("a", addresses=named)) == named
     assert addresses_of(hub("a")) == (Address("203.0.113.1", 7411),)
-    assert addresses_of(hub("a", addresses=named, closed=HIDDEN | Closed.BY_CHOICE)) == ()
+    assert addresses_of(hub("a", addresses=named, closed=HIDDEN | InboundBlock.BY_CHOICE)) == ()
 
 
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
         ({}, True),
-        ({"closed": Closed.DATA}, True),
-        ({"closed": Closed.MESH}, False),
-        ({"closed": Closed.CLOCK}, False),
+        ({"closed": InboundBlock.DATA}, True),
+        ({"closed": InboundBlock.MESH}, False),
+        ({"closed": InboundBlock.CLOCK}, False),
         ({"is_metered": True}, False),
         ({"features": Feature.ONE_PORT}, False),
     ],
@@ -71,11 +71,11 @@ def test_only_a_callable_unmetered_site_that_offers_it_can_relay(changes, expect
     ("record", "expected"),
     [
         (hub("a", features=0), True),
-        (hub("a", closed=Closed.DATA), True),
-        (hub("a", closed=Closed.DATA, features=0), False),
+        (hub("a", closed=InboundBlock.DATA), True),
+        (hub("a", closed=InboundBlock.DATA, features=0), False),
         (shop("s", "a"), True),
         (shop("s"), False),
-        (shop("s", "a", closed=HIDDEN | Closed.CLOCK), False),
+        (shop("s", "a", closed=HIDDEN | InboundBlock.CLOCK), False),
         (shop("s", "a", closed=HIDDEN | 128), False),
     ],
 )

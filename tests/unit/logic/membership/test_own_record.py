@@ -8,7 +8,7 @@ from agent.logic.membership.roster import Roster, StatementResult
 from agent.logic.membership.settings import Settings
 from agent.wire import limits
 from agent.wire.limits import RUMOR_BYTES_MAX
-from agent.wire.membership_records import STATEMENTS, Address, Endpoint, Gate, RolloutProgress, Served, Stage
+from agent.wire.membership_records import STATEMENTS, Address, Endpoint, FailedCheck, RolloutProgress, Served, Stage
 
 
 def own(serving: tuple[Served, ...] = ()) -> OwnRecord:
@@ -165,7 +165,7 @@ def test_the_longest_record_fits_and_its_models_become_known(count) -> None:
         public_url="x" * limits.PUBLIC_URL_CHARS_MAX,
         relay_in=("x" * limits.RELAY_PLACE_CHARS_MAX,) * limits.RELAY_PLACES_MAX,
     )
-    trial = RolloutProgress(bytes(8), Stage.TRYING, most, most, most, Gate.ERRORS, is_up=True)
+    trial = RolloutProgress(bytes(8), Stage.TRYING, most, most, most, FailedCheck.ERRORS, is_up=True)
     models = tuple(Served(n.to_bytes(8), 10**10, False, 10**5, 10**6) for n in range(count))
     mine = OwnRecord(first, Notary(site("me")), Settings.lan(), 0.0)
     other = Roster(site("other"), Notary(site("other")), Settings.lan(), [])

@@ -5,7 +5,7 @@ from mesh_of_statements import BOOT, accusation, signature, site
 from one_site import OneSite
 
 from agent.logic.identity.gossip_encryption import BODY_BYTES_MAX
-from agent.logic.membership.events import Heard, LocalChanged, SendGossip
+from agent.logic.membership.events import GossipReceived, LocalChanged, SendGossip
 from agent.logic.membership.packet_building import fitting
 from agent.logic.membership.rumors import BUDGET_BYTES, PER_PACKET_MAX, wire_bytes
 from agent.wire.gossip import GOSSIP, Gossip
@@ -32,7 +32,7 @@ def test_an_accuser_cannot_silence_us_towards_the_accused() -> None:
     one.step(LocalChanged(serving=tuple(Served(bytes((n,)) * 8, 2**60) for n in range(24))))
     one.run(10)
     one.effects.clear()
-    one.step(Heard(site("b"), Gossip((padded_accusation("b", "a"),))))
+    one.step(GossipReceived(site("b"), Gossip((padded_accusation("b", "a"),))))
     one.hear("c", accusation("c", "a"))
     one.hear("d", accusation("d", "a"))
     one.run(2)

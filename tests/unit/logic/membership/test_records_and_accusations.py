@@ -1,7 +1,7 @@
 from mesh_of_statements import BOOT, accusation, record, signed, site
 from one_site import OneSite
 
-from agent.logic.membership.events import Heard, MemberChanged, Revoked, SendGossip, SyncWith
+from agent.logic.membership.events import GossipReceived, MemberChanged, Revoked, SendGossip, SyncWith
 from agent.wire.gossip import Gossip, Ping
 from agent.wire.membership_records import Accusation
 
@@ -51,7 +51,7 @@ def test_hearing_whom_we_alone_accused_takes_it_back_and_lets_it_refute() -> Non
     while one.state("a") == "alive":
         one.run(0.05)
     one.effects.clear()
-    one.step(Heard(site("a"), Ping(1)))
+    one.step(GossipReceived(site("a"), Ping(1)))
     assert one.state("a") == "alive"
     assert accusation("me", "a") in one.told(site("a"))
 
@@ -63,7 +63,7 @@ def test_a_suspect_that_we_hear_is_not_condemned_by_others() -> None:
     one.silent = {"a"}
     for _ in range(20):
         one.run(0.5)
-        one.step(Heard(site("a"), Ping(1)))
+        one.step(GossipReceived(site("a"), Ping(1)))
     assert one.state("a") == "suspect"
     one.run(6)
     assert one.state("a") == "dead"
@@ -81,7 +81,7 @@ def test_whoever_still_accuses_the_dead_gets_our_evidence_again() -> None:
 def test_a_dead_member_that_pings_learns_why_and_comes_back_by_itself() -> None:
     one = dead_a()
     one.effects.clear()
-    one.step(Heard(site("a"), Ping(1)))
+    one.step(GossipReceived(site("a"), Ping(1)))
     assert one.state("a") == "dead"
     assert any(isinstance(s, Accusation) and s.subject == site("a") for s in one.told(site("a")))
     one.hear("a", record("a", BOOT + 1, incarnation=BOOT + 1))

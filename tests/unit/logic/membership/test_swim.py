@@ -4,8 +4,7 @@ from one_site import OneSite
 
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.membership.events import (
-    Doubted,
-    Heard,
+    GossipReceived,
     IdentityCloned,
     Introduced,
     IsolationChanged,
@@ -13,6 +12,7 @@ from agent.logic.membership.events import (
     LocalChanged,
     LoopLagged,
     MemberChanged,
+    ProbeRequested,
     RecordChanged,
     RememberPeer,
     SendFailed,
@@ -21,7 +21,7 @@ from agent.logic.membership.events import (
     SyncWith,
 )
 from agent.wire.gossip import Ack, Gossip, Ping
-from agent.wire.membership_records import Accusation, Closed, Signed, SiteRecord
+from agent.wire.membership_records import Accusation, InboundBlock, Signed, SiteRecord
 
 
 def test_a_site_that_knows_nobody_sleeps() -> None:
@@ -57,7 +57,7 @@ def test_members_that_a_sync_brings_are_not_each_called_back() -> None:
 
 def test_a_ping_is_answered_with_its_number() -> None:
     one = OneSite()
-    effects = one.step(Heard(site("a"), Ping(77)))
+    effects = one.step(GossipReceived(site("a"), Ping(77)))
     acks = [e.message for e in effects if isinstance(e, SendGossip) and e.target == site("a")]
     assert [(ack.number, ack.subject) for ack in acks if isinstance(ack, Ack)] == [(77, site("me"))]
 
@@ -66,13 +66,13 @@ def test_a_message_from_a_stranger_is_not_answered() -> None:
     one = OneSite()
     one.run(5)
     one.effects.clear()
-    one.step(Heard(site("stranger"), Ping(77)))
+    one.step(GossipReceived(site("stranger"), Ping(77)))
     assert [e for e in one.made(SendGossip) if e.target == site("stranger")] == []
 
 
 def test_a_stranger_that_brings_its_record_is_a_member_and_is_answered() -> None:
     one = OneSite()
-    effects = one.step(Heard(site("new"), Ping(77, (signed(record("new")),))))
+    effects = one.step(GossipReceived(site("new"), Ping(77, (signed(record("new")),))))
     assert one.state("new") == "alive"
     assert site("new") in [e.target for e in effects if isinstance(e, SendGossip)]
 
@@ -91,7 +91,7 @@ def test_a_member_that_somebody_waits_for_is_probed_out_of_turn() -> None:
     one = OneSite()
     one.silent = {"c"}
     for name, pings in (("c", 1), ("c", 0), ("nobody", 0)):
-        effects = one.step(Doubted(site(name)))
+        effects = one.step(ProbeRequested(site(name)))
         asked = [e for e in effects if isinstance(e, SendGossip) and isinstance(e.message, Ping)]
         assert [e.target for e in asked] == [site(name)] * pings, "one probe at a time"
 
@@ -116,7 +116,7 @@ def test_the_suspect_hears_of_its_suspicion_from_whoever_talks_to_it() -> None:
     one = OneSite()
     one.hear("b", accusation("b", "a"))
     one.effects.clear()
-    one.step(Heard(site("a"), Ping(5)))
+    one.step(GossipReceived(site("a"), Ping(5)))
     assert accusation("b", "a") in one.told(site("a"))
 
 
@@ -156,7 +156,7 @@ def test_a_copy_of_our_key_raises_an_alarm() -> None:
 def test_a_forged_record_of_ours_is_ignored() -> None:
     one = OneSite()
     body = signed(record("me", BOOT + 50, incarnation=BOOT + 50)).body
-    one.step(Heard(site("b"), Gossip((Signed(body, bytes(64)),))))
+    one.step(GossipReceived(site("b"), Gossip((Signed(body, bytes(64)),))))
     assert one.made(IdentityCloned) == []
     assert one.swim.forged == 1
 
@@ -164,7 +164,7 @@ def test_a_forged_record_of_ours_is_ignored() -> None:
 @pytest.mark.parametrize("body", [b"", b"\xc1", b"\x92\x01\x90", b"\x92\x09\x90", bytes(800)])
 def test_statements_that_do_not_decode_are_counted_and_dropped(body: bytes) -> None:
     one = OneSite()
-    one.step(Heard(site("b"), Gossip((Signed(body, bytes(64)),))))
+    one.step(GossipReceived(site("b"), Gossip((Signed(body, bytes(64)),))))
     assert one.swim.malformed == 1
 
 
@@ -263,7 +263,7 @@ def test_a_stalled_site_accuses_nobody_and_refutes_before_it_is_asked() -> None:
     one.effects.clear()
     one.now += 5.0
     one.silent = set()
-    one.step(Heard(site("a"), Gossip()))
+    one.step(GossipReceived(site("a"), Gossip()))
     assert {one.state(name) for name in "abcd"} == {"alive"}
     assert one.swim.record.incarnation > BOOT
     assert {e.target for e in one.made(SendGossip)} >= {site(name) for name in "abcd"}
@@ -273,7 +273,7 @@ def test_a_reported_loop_lag_is_not_counted_twice() -> None:
     one = OneSite()
     one.run(3)
     one.now += 5.0
-    one.step(Heard(site("a"), Gossip()))
+    one.step(GossipReceived(site("a"), Gossip()))
     incarnation = one.swim.record.incarnation
     one.step(LoopLagged(5.0))
     assert one.swim.record.incarnation == incarnation
@@ -290,7 +290,7 @@ def test_goodbye_reaches_everybody_directly_and_then_the_site_is_quiet() -> None
     one.run(10)
     assert one.swim.wake_at() == NEVER
     one.effects.clear()
-    one.step(Heard(site("a"), Ping(1)))
+    one.step(GossipReceived(site("a"), Ping(1)))
     one.hear("b", accusation("b", "me", one.swim.record.incarnation))
     one.step(LocalChanged(load=9.0))
     assert one.made(SendGossip) == [] or one.swim.record.status == "left"
@@ -356,7 +356,7 @@ def test_a_newcomer_does_not_gossip_what_its_first_sync_taught_it() -> None:
 def test_failed_syncs_with_members_behind_nat_are_all_repeated_soon(names) -> None:
     one = OneSite("a" + names)
     for name in names:
-        one.hear(name, record(name, BOOT + 1, closed=int(Closed.MESH), homes=(site("a"),)))
+        one.hear(name, record(name, BOOT + 1, closed=int(InboundBlock.MESH), homes=(site("a"),)))
     one.run(10)
     for name in names:
         one.step(SyncEnded(site(name), succeeded=False))

@@ -11,7 +11,7 @@ from mesh_of_statements import BOOT, accusation, record, signed, site
 from one_site import OneSite
 
 from agent.logic.membership.detector import NACK_SHARE
-from agent.logic.membership.events import Heard, Introduced, SendGossip
+from agent.logic.membership.events import GossipReceived, Introduced, SendGossip
 from agent.logic.membership.rumors import Rumors
 from agent.logic.membership.settings import Settings
 from agent.wire.gossip import GOSSIP, Ack, Nack, Ping, PingRequest
@@ -57,7 +57,7 @@ def test_swim_3_1_each_of_them_pings_mj_and_forwards_the_ack() -> None:
     one = OneSite()
     one.run(3)
     one.effects.clear()
-    one.step(Heard(site("b"), PingRequest(42, site("a"))))
+    one.step(GossipReceived(site("b"), PingRequest(42, site("a"))))
     assert [effect.target for effect in sent(one, Ping)] == [site("a")]
     (forwarded,) = sent(one, Ack)
     assert (forwarded.target, forwarded.message) == (site("b"), Ack(42, site("a")))
@@ -71,7 +71,7 @@ def test_swim_3_1_an_ack_through_one_of_the_k_counts_as_a_direct_one() -> None:
         (request, *_) = until_sent(bench, PingRequest)
         if bench is saved:
             assert isinstance(request.message, PingRequest)
-            bench.step(Heard(request.target, Ack(request.message.number, site("a"))))
+            bench.step(GossipReceived(request.target, Ack(request.message.number, site("a"))))
         bench.run(1.0)
     assert (saved.state("a"), lost.state("a")) == ("alive", "suspect")
 
@@ -150,14 +150,14 @@ def test_lifeguard_4_a_a_nack_is_sent_before_the_probe_time_out_ends() -> None:
     unless it receives an ack by that time. An ack is still forwarded if it is received after the nack
     has been sent.' Here it is at ``NACK_SHARE`` of it, which leaves the nack its way back."""
     one = OneSite(silent="a")
-    one.step(Heard(site("b"), PingRequest(42, site("a"))))
+    one.step(GossipReceived(site("b"), PingRequest(42, site("a"))))
     (ping,) = [effect for effect in sent(one, Ping) if effect.target == site("a")]
     at = one.now
     assert isinstance(ping.message, Ping)
     until_sent(one, Nack)
     assert one.now - at == pytest.approx(NACK_SHARE * Settings.lan().indirect_timeout_s, abs=0.03)
     assert NACK_SHARE <= 0.8
-    one.step(Heard(site("a"), Ack(ping.message.number, site("a"))))
+    one.step(GossipReceived(site("a"), Ack(ping.message.number, site("a"))))
     assert [effect.message.number for effect in sent(one, Ack)] == [42]  # type: ignore[union-attr]
 
 
@@ -171,7 +171,7 @@ def test_lifeguard_4_a_a_probe_with_a_missed_nack_counts_against_ourselves() -> 
         before = one.health
         for request in asked[:answered]:
             assert isinstance(request.message, PingRequest)
-            one.step(Heard(request.target, Nack(request.message.number)))
+            one.step(GossipReceived(request.target, Nack(request.message.number)))
         while one.state("a") == "alive":
             one.run(0.01)
         scores.append(one.health - before)
@@ -187,7 +187,7 @@ def test_lifeguard_4_c_whoever_pings_a_suspect_tells_it() -> None:
     one.run(30)  # as a rumor it is not told any more
     assert one.state("a") == "suspect"
     one.effects.clear()
-    one.step(Heard(site("c"), PingRequest(7, site("a"))))
+    one.step(GossipReceived(site("c"), PingRequest(7, site("a"))))
     (ping,) = [effect for effect in sent(one, Ping) if effect.target == site("a")]
     assert accusation("b", "a") in one.told(site("a"))
     assert isinstance(ping.message, Ping)

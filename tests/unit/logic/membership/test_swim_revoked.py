@@ -3,7 +3,7 @@
 from mesh_of_statements import BOOT, accusation, record, signed, site
 from one_site import OneSite
 
-from agent.logic.membership.events import Heard, Introduced, Revoked, SendGossip
+from agent.logic.membership.events import GossipReceived, Introduced, Revoked, SendGossip
 from agent.wire.gossip import Gossip
 
 
@@ -52,4 +52,4 @@ def test_the_same_key_may_come_back_with_a_certificate_that_stands() -> None:
     one.step(Revoked((site("a"),)))
     one.step(Introduced((signed(record("a", BOOT + 5)),)))
     assert one.state("a") == "alive"
-    one.step(Heard(site("a"), Gossip(())))
+    one.step(GossipReceived(site("a"), Gossip(())))

@@ -12,11 +12,11 @@ from agent.logic.routing.site_eligibility import ALLOWED, Eligibility, Removal
 from agent.logic.routing.view import View
 from agent.wire.gateway_control_messages import (
     KnownModel,
+    LastTextRequest,
     LocalModel,
-    PairKnown,
-    PeerKnown,
+    PeerHealth,
+    PeerModelLateness,
     RemoteSite,
-    TextAsked,
     ViewChange,
     model_key,
 )
@@ -61,8 +61,8 @@ def test_the_whole_decision_is_told() -> None:
 
 def test_what_was_learned_of_other_sites_is_told() -> None:
     paris = VIEW.sites[0].site
-    open_ = PeerKnown(paris, "open", 2.5)
-    told = explain(View(VIEW), "m", peers=[open_], pairs=[PairKnown(paris, KEY, 30.0, 1.0, 2.0)]).as_dict()
+    open_ = PeerHealth(paris, "open", 2.5)
+    told = explain(View(VIEW), "m", peers=[open_], pairs=[PeerModelLateness(paris, KEY, 30.0, 1.0, 2.0)]).as_dict()
     assert [candidate["breaker"] for candidate in told["candidates"]] == ["closed", "open"]
     assert told["candidates"][1]["held"] == "asked last for 2.5 s"
     assert (told["candidates"][1]["queue_ms"], told["candidates"][1]["predicted_ms"]) == (30, 37)
@@ -76,9 +76,9 @@ def test_a_queue_at_home_sends_away_unless_the_other_has_trouble() -> None:
         "the model workers and their queue do not matter to a model with code"
     )
     assert explain(View(VIEW), "m", local_wait_ms=200.0).chosen == "paris"
-    for trouble in (PeerKnown(paris, "open", 2.5), PeerKnown(paris, "half-open", 0.0)):
+    for trouble in (PeerHealth(paris, "open", 2.5), PeerHealth(paris, "half-open", 0.0)):
         assert explain(View(VIEW), "m", local_wait_ms=200.0, peers=[trouble]).chosen == "home"
-    late = PairKnown(paris, KEY, 300.0, 1.0, 2.0)
+    late = PeerModelLateness(paris, KEY, 300.0, 1.0, 2.0)
     assert explain(View(VIEW), "m", local_wait_ms=200.0, pairs=[late]).chosen == "home"
 
 
@@ -149,7 +149,7 @@ def test_a_text_goes_where_its_conversation_was_and_the_reason_is_told() -> None
     view = replace(VIEW, known=(model,), local=(slow,), sites=(paris,))
     told = explain(View(view), "m").as_dict()
     assert (told["chosen"], told["prompt_tokens"], told["answer_tokens"]) == ("home", 256, 128)
-    asked = TextAsked(KEY, 1000, 10, ((paris.site, 900),))
+    asked = LastTextRequest(KEY, 1000, 10, ((paris.site, 900),))
     told = explain(View(view), "m", texts=(asked,)).as_dict()
     assert (told["chosen"], told["prompt_tokens"]) == ("paris", 1000)
     found = {

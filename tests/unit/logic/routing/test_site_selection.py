@@ -13,13 +13,13 @@ from agent.logic.routing.site_eligibility import ALLOWED, Eligibility, Removal
 from agent.logic.routing.site_selection import (
     LATE_IN_A_ROW,
     RETRY_AFTER_S_MAX,
-    Expected,
+    ExpectedLatency,
     SiteLatency,
     expected,
     is_text_better_away,
 )
 from agent.logic.serving.outlier_detection import COPY_WAIT_S, PAUSE_S
-from agent.wire.gateway_control_messages import PairKnown, PeerKnown, RemoteSite
+from agent.wire.gateway_control_messages import PeerHealth, PeerModelLateness, RemoteSite
 from agent.wire.messagepack_codec import pack, unpack
 
 KEY = bytes(32)
@@ -43,8 +43,8 @@ def order(site_latency: SiteLatency, now_s: float, *verdicts: Eligibility) -> li
     return [eligibility.name for eligibility, _ in site_latency.order(KEY, verdicts or (ONE, TWO), {}, now_s)]
 
 
-def sent(idle_ms: float, service_ms: float = 10.0) -> Expected:
-    return Expected(idle_ms, service_ms)
+def sent(idle_ms: float, service_ms: float = 10.0) -> ExpectedLatency:
+    return ExpectedLatency(idle_ms, service_ms)
 
 
 def late(site_latency: SiteLatency, took_ms: float) -> None:
@@ -198,8 +198,8 @@ def test_what_was_learned_can_be_told_and_is_worth_telling_only_for_a_while(site
     late(site_latency, 515.0)
     site_latency.unreachable(TWO.site, 0)
     assert (site_latency.peers_known(1.0), site_latency.pairs_known(1.0)) == (
-        (PeerKnown(TWO.site, "open", PAUSE_S + COPY_WAIT_S - 1.0),),
-        (PairKnown(ONE.site, KEY, 500.0, 0.9, 10.0, 1.0),),
+        (PeerHealth(TWO.site, "open", PAUSE_S + COPY_WAIT_S - 1.0),),
+        (PeerModelLateness(ONE.site, KEY, 500.0, 0.9, 10.0, 1.0),),
     )
     site_latency.reached(TWO.site)
     assert not site_latency.peers_known(100.0)
@@ -248,7 +248,7 @@ def test_what_a_member_claims_of_itself_can_be_told(site_latency: SiteLatency) -
     for _ in range(LATE_IN_A_ROW):
         site_latency.answered(ONE.site, bytes(8), expected(boastful, 3), 1.0, 0)
     (pair,) = site_latency.pairs_known(0)
-    assert unpack(PairKnown, pack(pair)) == pair
+    assert unpack(PeerModelLateness, pack(pair)) == pair
 
 
 def test_a_conversation_returns_unless_another_site_is_clearly_better(site_latency: SiteLatency) -> None:

@@ -6,12 +6,12 @@ import pytest
 
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import NotFound, UsageError
-from agent.logic.serving.token_store import TABLE, TOKENS_MAX, KeptToken, TokenStore
+from agent.logic.serving.token_store import TABLE, TOKENS_MAX, StoredToken, TokenStore
 
-SHOP = KeptToken("shop", b"h" * 32, ("infer:m", "read"), 10.0)
+SHOP = StoredToken("shop", b"h" * 32, ("infer:m", "read"), 10.0)
 
 
-def made(book: TokenStore, token: KeptToken, now: float) -> None:
+def made(book: TokenStore, token: StoredToken, now: float) -> None:
     book.apply(book.create(token, now))
 
 

@@ -25,7 +25,7 @@ from agent.logic.identity.claims import Claims
 from agent.logic.identity.document_signing import sign_document
 from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
 from agent.logic.identity.trust_log import TrustLog
-from agent.logic.membership.events import Heard, SendGossip
+from agent.logic.membership.events import GossipReceived, SendGossip
 from agent.logic.membership.settings import Settings
 from agent.logic.site.models.interim_versions import LAST_SERVED_KEY
 from agent.logic.site.restored_state import Program, SiteCapabilities, StoredState
@@ -42,9 +42,9 @@ from agent.logic.site.site_events_and_effects import (
     GatewayChanged,
     GatewayViewInUse,
     LoadModel,
+    LogMessage,
     ModelFailed,
     ModelReady,
-    Noted,
     Persist,
     Resolved,
     SendReply,
@@ -54,7 +54,7 @@ from agent.logic.site.site_events_and_effects import (
     WorkerUp,
 )
 from agent.wire.catalog_documents import Body, Deployment, Document, Job, ModelVersion, Stamp
-from agent.wire.membership_records import Endpoint, Gate, Passport, Signed, Stage
+from agent.wire.membership_records import CertificateChain, Endpoint, FailedCheck, Signed, Stage
 from agent.wire.mesh_calls import Introduction, Push, Reply
 from agent.wire.messagepack_codec import unpack
 from tests.unit.logic.identity.cluster_of_keys import NOW, Cluster
@@ -98,7 +98,7 @@ class Node:
 
     site: Site
     private: Ed25519PrivateKey
-    passport: Passport
+    passport: CertificateChain
     number: int
     persisted: list[Put] = field(default_factory=list)
     forgotten: list[SiteId] = field(default_factory=list)
@@ -177,7 +177,7 @@ class World:
                 gossip.public_bytes_raw(),
             )
             leaf = issue_site(keys.issuer, private.public_key(), claims, NOW)
-            passport = Passport((leaf, keys.issuer.certificate))
+            passport = CertificateChain((leaf, keys.issuer.certificate))
         else:
             private, passport = again.private, again.passport
         trust = keys.trust()
@@ -274,7 +274,7 @@ class World:
             case SendGossip(target, endpoint, message):
                 other = self._at(endpoint)
                 if other is not None and other.site.me == target:
-                    self._queue.append((other, Heard(node.site.me, message)))
+                    self._queue.append((other, GossipReceived(node.site.me, message)))
             case Ask():
                 node.asked.append(effect)
                 other = self._at(effect.endpoint)
@@ -316,7 +316,7 @@ class World:
                     self._queue.append((node, used))
             case Resolved(token, errors):
                 node.resolved[token] = errors
-            case Noted(text, _):
+            case LogMessage(text, _):
                 node.noted.append(text)
             case _:
                 node.others.append(effect)
@@ -337,12 +337,12 @@ def remembered(node: Node) -> StoredState:
     upgrade = b""
     for put in node.persisted:
         if put.table == "peers":
-            passport = unpack(Passport, bytes(put.row["passport"]))
+            passport = unpack(CertificateChain, bytes(put.row["passport"]))
             peers[put.row["site"]] = (passport, put.row["record"], put.row["signature"])
         elif put.table == "documents":
             documents[put.row["kind"], put.row["name"]] = put.row["document"]
         elif put.table == "rollouts":
-            stage, gate = Stage(int(str(put.row["stage"]))), Gate(int(str(put.row["gate"])))
+            stage, gate = Stage(int(str(put.row["stage"]))), FailedCheck(int(str(put.row["gate"])))
             standing = RolloutState(stage, gate, str(put.row["reason"]))
             rollouts[str(put.row["model"])] = (bytes(put.row["rollout"]), standing)
         elif (name := str(put.row.get("key")).removeprefix(OBSERVATION_KEY)) in rollouts:

@@ -20,8 +20,8 @@ from agent.logic.site.site_events_and_effects import (
     DrainRequested,
     Reconfigured,
     ReviewsChanged,
+    RevocationsRestored,
     Submitted,
-    WitnessesHeard,
 )
 from agent.wire.catalog_documents import Rollout
 from agent.wire.documents.kinds import BODIES
@@ -136,7 +136,7 @@ def test_approved_code_of_a_restored_site_waits_for_the_witnesses():
     world.feed(restored, BlobStored(CODE))
     world.feed(restored, BlobLoaded(CODE, BUNDLE))
     assert restored.stage("1") == "refused"
-    world.feed(restored, WitnessesHeard())
+    world.feed(restored, RevocationsRestored())
     world.run(2)
     assert restored.stage("1") == "ready"
 

@@ -27,7 +27,7 @@ from agent.logic.site.site_events_and_effects import (
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import TO_GATEWAY, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.mesh_calls import Introduction, Push
 from agent.wire.model_inventory import paces_of, pack_inventory
 from tests.unit.logic.identity.cluster_of_keys import NOW
@@ -207,7 +207,7 @@ def test_a_certificate_with_another_jurisdiction_counts_although_the_record_came
 
     issuer, claims = world.keys.issuer, replace(two.site.identity.claims, jurisdiction="US")
     leaf = issue_site(issuer, two.private.public_key(), claims, NOW + timedelta(seconds=1))
-    moved = Introduction(Passport((leaf, issuer.certificate)), two.site.swim.signed)
+    moved = Introduction(CertificateChain((leaf, issuer.certificate)), two.site.swim.signed)
     world.feed(one, CallReceived(0, two.site.me, Push((moved,), ())))
     gateway.follow()
     assert gateway.state.view.sites[two.site.me].jurisdiction == "US"

@@ -7,7 +7,7 @@ import pytest
 from agent.foundation.ids import SiteId
 from agent.logic.federation.state import events as job
 from agent.logic.membership.coordinates import Coordinate
-from agent.logic.membership.events import RememberPlace
+from agent.logic.membership.events import RememberCoordinate
 from agent.logic.site.mesh.state_sync import DOCUMENTS_PER_MESSAGE_MAX
 from agent.logic.site.models.handovers import NEWS_S
 from agent.logic.site.restored_state import COORDINATE_KEY
@@ -347,7 +347,7 @@ def test_a_site_that_leaves_says_so(world: World) -> None:
 def test_a_site_keeps_its_place_over_a_restart(world: World) -> None:
     one, other = pair(world)
     lies = Coordinate((0.01, 0.02, 0.0, 0.0), 0.001, 0.0, 0.2).pack()
-    one.site.swim._out.append(RememberPlace(lies))
+    one.site.swim._out.append(RememberCoordinate(lies))
     world.run(2)
     kept = [put.row for put in one.persisted if put.table == "meta"]
     assert kept == [{"key": COORDINATE_KEY, "value": lies}]

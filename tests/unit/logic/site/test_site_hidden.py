@@ -9,8 +9,8 @@ from agent.logic.election.candidate_order import Candidate, claim_order
 from agent.logic.membership.events import LocalChanged
 from agent.logic.site import site as site_module
 from agent.logic.site.mesh.membership_discovery_and_sync import record_of
-from agent.logic.site.site_events_and_effects import HomesChanged
-from agent.wire.membership_records import Closed, Feature
+from agent.logic.site.site_events_and_effects import HomeRelaysChanged
+from agent.wire.membership_records import Feature, InboundBlock
 from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model, remembered
 
 
@@ -27,8 +27,8 @@ def hub_and_shops(monkeypatch=None, *, homeless=0):
     shops = [world.add() for _ in range(3)]
     for number, shop in enumerate(shops):
         world.meet(shop, hub)
-        shop.site.swim.step(LocalChanged(closed=int(Closed.MESH | Closed.DATA)), world.now)
-        world.feed(shop, HomesChanged((hub.site.me,) if number < 3 - homeless else ()))
+        shop.site.swim.step(LocalChanged(closed=int(InboundBlock.MESH | InboundBlock.DATA)), world.now)
+        world.feed(shop, HomeRelaysChanged((hub.site.me,) if number < 3 - homeless else ()))
     world.run(10)
     return world, hub, shops
 

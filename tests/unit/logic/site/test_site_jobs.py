@@ -27,10 +27,10 @@ from agent.logic.site.site_events_and_effects import (
     WallClock,
 )
 from agent.logic.site.transfer_hours import TransferHours
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.wire.catalog_documents import Job, Privacy, PrivacyUnit, Region
-from agent.wire.membership_records import Closed
-from agent.wire.mesh_calls import Buried, Push, Read
+from agent.wire.membership_records import InboundBlock
+from agent.wire.mesh_calls import JobTombstone, Push, Read
 from agent.wire.messagepack_codec import unpack
 from tests.unit.logic.site.sites_of_one_cluster import NOW, Node, World, a_job
 
@@ -242,12 +242,12 @@ def test_a_buried_job_answers_with_its_end_and_its_model_is_still_known() -> Non
     assert wanted.id not in one.site.site_jobs.machines
     other = world.add()
     effects = one.site.step(CallReceived(5, other.site.me, Read(wanted.id)), world.now)
-    assert SendReply(5, Buried(wanted.id, "finished", 4, Digest(b"m" * 32), 77)) in effects
+    assert SendReply(5, JobTombstone(wanted.id, "finished", 4, Digest(b"m" * 32), 77)) in effects
     ((version, _),) = one.site.versions.published()
     assert (version.manifest, version.bytes) == (Digest(b"m" * 32), 77)
 
 
-@pytest.mark.parametrize("closed", [Closed(0), Closed.MESH | Closed.DATA])
+@pytest.mark.parametrize("closed", [InboundBlock(0), InboundBlock.MESH | InboundBlock.DATA])
 def test_a_hub_is_not_cut_off_because_its_pings_miss_a_hidden_site(closed, monkeypatch):
     """It would leave the first claim to a hidden site."""
     world = World()
@@ -268,23 +268,23 @@ REGIONS = (Region("north", ()),)
 @pytest.mark.parametrize(
     ("floor", "keys", "needed"),
     [
-        (PrivacyFloor(), {}, ""),
-        (PrivacyFloor(secure_sum=True), {"privacy": Privacy(epsilon=1.0)}, "[privacy] secure_sum = true"),
-        (PrivacyFloor(epsilon_total=5.0), {"privacy": SECURE}, "[privacy] epsilon"),
+        (MinimumPrivacy(), {}, ""),
+        (MinimumPrivacy(secure_sum=True), {"privacy": Privacy(epsilon=1.0)}, "[privacy] secure_sum = true"),
+        (MinimumPrivacy(epsilon_total=5.0), {"privacy": SECURE}, "[privacy] epsilon"),
         (
-            PrivacyFloor(epsilon_total=5.0),
+            MinimumPrivacy(epsilon_total=5.0),
             {"privacy": Privacy(epsilon=1.0), "correction": "scaffold"},
             'correction = "none"',
         ),
-        (PrivacyFloor(True, 5), {"sites_min": 4}, "[privacy] secure_sum = true and sites_min = 5"),
-        (PrivacyFloor(True, 5), {"sites_min": 5, "privacy": SECURE}, ""),
-        (PrivacyFloor(True, 5), {"sites_min": 5, "privacy": SECURE, "regions": REGIONS}, "region_sites_min = 5"),
-        (PrivacyFloor(True, 5), {"region_sites_min": 5, "privacy": SECURE, "regions": REGIONS}, ""),
-        (PrivacyFloor(sites_min=5), {"region_sites_min": 5, "regions": REGIONS}, "sites_min = 5"),
+        (MinimumPrivacy(True, 5), {"sites_min": 4}, "[privacy] secure_sum = true and sites_min = 5"),
+        (MinimumPrivacy(True, 5), {"sites_min": 5, "privacy": SECURE}, ""),
+        (MinimumPrivacy(True, 5), {"sites_min": 5, "privacy": SECURE, "regions": REGIONS}, "region_sites_min = 5"),
+        (MinimumPrivacy(True, 5), {"region_sites_min": 5, "privacy": SECURE, "regions": REGIONS}, ""),
+        (MinimumPrivacy(sites_min=5), {"region_sites_min": 5, "regions": REGIONS}, "sites_min = 5"),
     ],
 )
 def test_a_job_below_the_floor_of_a_data_set_gets_no_data_and_is_told_the_keys(
-    floor: PrivacyFloor, keys: dict[str, object], needed: str
+    floor: MinimumPrivacy, keys: dict[str, object], needed: str
 ) -> None:
     one = World().add(dataset_floors={"d": floor})
     wanted = replace(a_job("j-1", one.site.me), **keys)
@@ -298,7 +298,7 @@ def test_a_job_below_the_floor_of_a_data_set_gets_no_data_and_is_told_the_keys(
 def test_code_that_could_get_around_a_budget_needs_an_approval_even_from_signers(
     budget: float, unit: PrivacyUnit, *, is_needed: bool
 ) -> None:
-    one = World().add(code="signers", dataset_floors={"d": PrivacyFloor(epsilon_total=budget)})
+    one = World().add(code="signers", dataset_floors={"d": MinimumPrivacy(epsilon_total=budget)})
     privacy = Privacy(epsilon=1.0, unit=unit)
     wanted = replace(a_job("j-1", one.site.me), code=bytes(32), privacy=privacy)
     assert one.site._job_context.lacks_approval(wanted) == is_needed

@@ -26,9 +26,9 @@ from agent.logic.site.upgrade import ANNOUNCED_S
 from agent.logic.upgrades.maintenance_windows import MaintenanceWindows
 from agent.logic.upgrades.release_rollout import release_id, withdrawn
 from agent.logic.upgrades.version_switch import (
-    BackOrdered,
     Observed,
     Restart,
+    RollbackOrdered,
     SetSymlink,
     Started,
     StoreJournal,
@@ -161,7 +161,7 @@ class Fleet:
         body: Release = BODIES.unpack(effect.document.body)
         attempt, ms = release_id(body), effect.document.stamp.wall_ms
         if effect.failure or body.is_withdrawn:
-            event: BackOrdered | Unpacked = BackOrdered(attempt, ms, effect.failure)
+            event: RollbackOrdered | Unpacked = RollbackOrdered(attempt, ms, effect.failure)
         else:
             event = Unpacked(attempt, body.version, machine.version, ms, body.rollout.observe_s)
         self._carry_out(machine, machine.switch.step(event, self.world.now))

@@ -6,7 +6,7 @@ import pytest
 
 from agent.config.read import parse
 from agent.foundation.errors import ConfigError
-from agent.logic.training.minimum_privacy import PrivacyFloor, floor_refusal
+from agent.logic.training.minimum_privacy import MinimumPrivacy, floor_refusal
 from agent.wire.catalog_documents import Privacy
 from tests.unit.daemon.sites_for_outside import JOB
 
@@ -34,14 +34,14 @@ SHARED = Privacy(secure_sum=True, epsilon=1.0, unit="shard")
 def test_the_operator_and_not_the_author_decides_whom_the_noise_trusts(
     floor: dict, privacy: Privacy, reason: str
 ) -> None:
-    refusal = floor_refusal(replace(JOB, privacy=privacy), PrivacyFloor(**floor))
+    refusal = floor_refusal(replace(JOB, privacy=privacy), MinimumPrivacy(**floor))
     assert reason in refusal
     assert bool(refusal) == bool(reason)
 
 
 @pytest.mark.parametrize("secure_sum", [False, True])
 def test_a_refusal_proposes_only_what_the_floor_allows(*, secure_sum: bool) -> None:
-    floor = PrivacyFloor(secure_sum=secure_sum, epsilon_total=5.0)
+    floor = MinimumPrivacy(secure_sum=secure_sum, epsilon_total=5.0)
     refusal = floor_refusal(replace(JOB, privacy=SHARED), floor)
     assert ("without secure_sum" in refusal) != secure_sum
 

@@ -8,14 +8,14 @@ import pytest
 from agent.features.privacy.logic.budget.accountant import NOTHING, gaussian
 from agent.features.privacy.logic.budget.ledger import Account, Ledger
 from agent.foundation.errors import Malformed
-from agent.logic.training.minimum_privacy import PrivacyFloor, floor_refusal
+from agent.logic.training.minimum_privacy import MinimumPrivacy, floor_refusal
 from agent.wire.capability_levels import Capability
-from agent.wire.catalog_documents import Privacy, ProtectedJob, Repeat, StandingJob, UnknownDocument
+from agent.wire.catalog_documents import ContinuousJob, Privacy, ProtectedJob, Repeat, UnknownDocument
 from agent.wire.documents.kinds import BODIES, capability_for_job
 from agent.wire.messagepack_codec import Tagged, unpack
 from tests.unit.daemon.sites_for_outside import JOB
 
-BUDGET = PrivacyFloor(epsilon_total=5.0)
+BUDGET = MinimumPrivacy(epsilon_total=5.0)
 FOR_PERSONS = replace(BUDGET, unit="person")
 
 
@@ -26,11 +26,11 @@ FOR_PERSONS = replace(BUDGET, unit="person")
         (FOR_PERSONS, "patient", "site", "", ""),
         (FOR_PERSONS, "patient", "record", "", 'use group_column = "patient"'),
         (FOR_PERSONS, "patient", "shard", "visit", 'use group_column = "patient"'),
-        (PrivacyFloor(), "patient", "record", "visit", 'use group_column = "patient"'),
+        (MinimumPrivacy(), "patient", "record", "visit", 'use group_column = "patient"'),
         (BUDGET, "patient", "record", "", ""),
         (BUDGET, "", "record", "patient", ""),
         (BUDGET, "", "shard", "diagnosis", "has not said what a person is"),
-        (PrivacyFloor(), "", "shard", "patient", ""),
+        (MinimumPrivacy(), "", "shard", "patient", ""),
     ],
 )
 def test_a_job_must_group_by_the_sites_column(floor, person, unit, column, told):
@@ -42,12 +42,12 @@ def test_a_job_must_group_by_the_sites_column(floor, person, unit, column, told)
 @pytest.mark.parametrize("repeat", [None, Repeat(10, 1.0, 5)])
 def test_older_sites_cannot_read_a_job_that_protects_persons(repeat):
     job = replace(JOB, privacy=Privacy(epsilon=1.0, group_column="patient"), repeat=repeat)
-    older = Tagged({12: ProtectedJob, 20: StandingJob}, UnknownDocument)
+    older = Tagged({12: ProtectedJob, 20: ContinuousJob}, UnknownDocument)
     assert (BODIES.unpack(BODIES.pack(job)), capability_for_job(job)) == (job, Capability.PERSONS)
     with pytest.raises(Malformed):
         older.unpack(BODIES.pack(job))
     with pytest.raises(Malformed, match="older sites would ignore"):
-        BODIES.unpack(older.pack(StandingJob(job) if repeat else ProtectedJob(job)))
+        BODIES.unpack(older.pack(ContinuousJob(job) if repeat else ProtectedJob(job)))
 
 
 @pytest.mark.parametrize("unsettled", [[], [gaussian(4.0)]])

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.daemon.core.ledger_interface import Ledgers
 from agent.daemon.core.sum_effects import SumEffects
 from agent.drivers.training.private_round import PrivateRound
@@ -15,7 +15,7 @@ from agent.foundation.errors import UsageError
 from agent.logic.federation.job_spec import parse_job_spec
 from agent.logic.federation.rounds.aggregator_takeover import AggregatorClaim
 from agent.logic.federation.state.effect_queue import JobEnv
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.logic.training.missing_protection import NO_PRIVACY_FEATURE, ProtectionMissing
 from agent.wire.catalog_documents import Privacy
 from agent.wire.mesh_calls import Declined
@@ -54,7 +54,7 @@ def test_a_site_neither_trains_nor_aggregates(privacy):
 
 
 @pytest.mark.parametrize(
-    "floor", [PrivacyFloor(secure_sum=True), PrivacyFloor(epsilon_total=9.0), PrivacyFloor(against_code=True)]
+    "floor", [MinimumPrivacy(secure_sum=True), MinimumPrivacy(epsilon_total=9.0), MinimumPrivacy(against_code=True)]
 )
 def test_a_floor_still_holds(floor):
     site = add_site(dataset_floors={"d": floor})
@@ -88,7 +88,7 @@ async def test_nothing_leaves_a_dataset_that_has_got_a_budget_meanwhile(step):
     datasets = {}
 
     async def work(*_):
-        datasets["d"] = DatasetPart(Path("/d"), privacy=PrivacyFloor(epsilon_total=9.0))
+        datasets["d"] = DatasetSection(Path("/d"), privacy=MinimumPrivacy(epsilon_total=9.0))
 
     with pytest.raises(ProtectionMissing):
         await step(Ledgers(Mock(), Mock(), datasets, Random(1), Mock()), a_job("j", bytes(32)), work)

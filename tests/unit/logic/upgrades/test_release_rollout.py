@@ -15,7 +15,7 @@ from agent.logic.upgrades.release_rollout import (
     why_needed,
 )
 from agent.wire.catalog_documents import Build, Release, Rollout
-from agent.wire.membership_records import Gate
+from agent.wire.membership_records import FailedCheck
 
 A, B = frozenset({b"a"}), frozenset({b"b"})
 OTHER = Neighbour("paris", "alive", is_before=False, away_s=0.0, serves=A)
@@ -54,14 +54,14 @@ def counts(requests: int, errors: int, slot: int) -> RequestCounts:
 @pytest.mark.parametrize(
     ("tried", "former", "gate"),
     [
-        (counts(200, 12, 5), counts(1000, 60, 5), Gate.NONE),  # they failed before, too
-        (counts(200, 12, 5), counts(1000, 0, 5), Gate.ERRORS),
-        (counts(200, 0, 15), counts(1000, 0, 5), Gate.NONE),  # slower, but still quick
-        (counts(200, 0, 30), counts(1000, 0, 25), Gate.LATENCY),
-        (counts(200, 0, 30), RequestCounts(), Gate.NONE),
+        (counts(200, 12, 5), counts(1000, 60, 5), FailedCheck.NONE),  # they failed before, too
+        (counts(200, 12, 5), counts(1000, 0, 5), FailedCheck.ERRORS),
+        (counts(200, 0, 15), counts(1000, 0, 5), FailedCheck.NONE),  # slower, but still quick
+        (counts(200, 0, 30), counts(1000, 0, 25), FailedCheck.LATENCY),
+        (counts(200, 0, 30), RequestCounts(), FailedCheck.NONE),
     ],
 )
-def test_it_is_compared_with_the_version_before(tried: RequestCounts, former: RequestCounts, gate: Gate) -> None:
+def test_it_is_compared_with_the_version_before(tried: RequestCounts, former: RequestCounts, gate: FailedCheck) -> None:
     terms = Rollout(p99_ratio_max=2.0)
     assert evaluate_gates(limits(terms, tried, former), tried, former)[0] is gate
 

@@ -11,10 +11,10 @@ from agent.logic.upgrades.version_switch import (
     HEALTHY_S_MAX,
     OBSERVED_MORE_S,
     STARTS_MAX,
-    BackOrdered,
     KeepOnly,
     Observed,
     Restart,
+    RollbackOrdered,
     SetSymlink,
     Started,
     StoreJournal,
@@ -119,7 +119,7 @@ def test_the_agent_may_give_a_version_up_while_it_observes_it() -> None:
     last_s = 5000 + 60 + OBSERVED_MORE_S
     assert may_give_up(switch.journal, last_s)
     assert not may_give_up(switch.journal, last_s + 1)
-    assert Restart() in switch.step(BackOrdered(NEW.attempt, 1000, "too slow"), 20.0)
+    assert Restart() in switch.step(RollbackOrdered(NEW.attempt, 1000, "too slow"), 20.0)
     assert (switch.journal.phase, switch.journal.reason) == (Phase.RETURNED, "too slow")
 
 

@@ -11,7 +11,7 @@ import pytest
 from pyarrow import parquet
 
 from agent.cli.doctor.datasets import dataset_finding
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.drivers.training.job_files import parse_job_file
 from agent.drivers.training.processes import Trainers
 from agent.features.privacy.drivers.dataset_sums_process import read_sums
@@ -35,7 +35,7 @@ def damaged(tmp_path: Path) -> Path:
 
 @pytest.mark.usefixtures("forks")
 def test_doctor_names_a_damaged_parquet_file(damaged: Path) -> None:
-    found = dataset_finding("visits", DatasetPart(path=damaged, code="approved"), damaged.parent)
+    found = dataset_finding("visits", DatasetSection(path=damaged, code="approved"), damaged.parent)
     assert found.evidence.startswith("cannot read visits.parquet: it is damaged")
     assert found.mend.startswith("write the Parquet file again")
 

@@ -9,7 +9,7 @@ from agent.daemon.core.dormant_feature import WAKE, Dormant
 from agent.daemon.core.feature_interface import Core
 from agent.logic.site.entries_in_force import list_entries
 from agent.wire.documents.application import ApplicationEntry
-from agent.wire.limit_messages import BalancesWanted, LimitReports, ReportsWanted
+from agent.wire.limit_messages import BalancesRequest, LimitReports, ReportsRequest
 
 
 def _is_used(core: Core) -> bool:
@@ -21,6 +21,6 @@ DORMANT: Final = Dormant(
     is_used=_is_used,
     routes=[PageRoute("viewer", web.get("/1/limits", WAKE))],
     views=[View("limits", "Limits", "limits.js", "viewer", position=45, group="Serve")],
-    calls=[LimitReports, ReportsWanted, BalancesWanted],
+    calls=[LimitReports, ReportsRequest, BalancesRequest],
     documents=[ApplicationEntry],
 )

@@ -16,12 +16,12 @@ from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.ids import SiteId
 from agent.logic.membership.member import REACHABLE
 from agent.wire.limit_messages import (
-    CoordinatorUnheard,
+    CoordinatorUnreachable,
     Grants,
     LimitReport,
     LimitReports,
     LimitsResumed,
-    ReportsWanted,
+    ReportsRequest,
 )
 from agent.wire.mesh_calls import Call, Done, Reply
 
@@ -89,7 +89,7 @@ class Exchange:
 
     def _refresh(self) -> None:
         for names in split(name for name in self._directory.refresh() if name in self.last.reports):
-            self._post(ReportsWanted(names))
+            self._post(ReportsRequest(names))
         if self._is_metered != self._core.site.swim.record.is_metered:
             self._is_metered = not self._is_metered
             self._post(LimitsResumed(self._is_metered))
@@ -116,7 +116,7 @@ class Exchange:
             if not _is_heard(self._core, coordinator) or (site.swim.is_isolated and coordinator != site.me):
                 unheard.append(report.application)
         if unheard:  # at once, because these reports may wait behind a call that gets no answer
-            self._post(CoordinatorUnheard(tuple(unheard)))
+            self._post(CoordinatorUnreachable(tuple(unheard)))
 
     async def _send_reports(self, coordinator: SiteId) -> None:
         waiting = self._outbox[coordinator]
@@ -132,10 +132,10 @@ class Exchange:
         del self._outbox[coordinator]
 
     def wrap(self, others: Handle) -> Handle:
-        """Handle ``LimitReports`` and ``ReportsWanted``; pass all other calls to ``others``."""
+        """Handle ``LimitReports`` and ``ReportsRequest``; pass all other calls to ``others``."""
 
         async def handle(sender: SiteId, message: Call) -> Reply:
-            if isinstance(message, ReportsWanted):
+            if isinstance(message, ReportsRequest):
                 self._post(message)
                 return Done()
             if not isinstance(message, LimitReports):
@@ -162,7 +162,7 @@ class Exchange:
                 names = split(waiting)[0]
                 waiting.difference_update(names)
                 with suppress(AtollError):  # the site then learns it with its next request
-                    await call_site(self._core, site, ReportsWanted(names))
+                    await call_site(self._core, site, ReportsRequest(names))
         del self._warnings[site]
 
     async def close(self) -> None:

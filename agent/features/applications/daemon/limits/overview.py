@@ -9,7 +9,7 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.site_names import name_of, name_some
 from agent.daemon.core.site_questions import recipient_at
 from agent.drivers.mesh.server import Handle
@@ -30,7 +30,7 @@ from agent.features.applications.logic.limits.terms import (
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import SiteId
 from agent.wire.documents.application import ApplicationEntry
-from agent.wire.limit_messages import BalancesWanted, Statement, Statements
+from agent.wire.limit_messages import BalancesRequest, Statement, Statements
 from agent.wire.mesh_calls import Call, Reply
 from agent.wire.origin import Origin
 
@@ -49,10 +49,10 @@ class Overview:
     recount: Recount
 
     def wrap(self, others: Handle) -> Handle:
-        """Handle ``BalancesWanted``; pass all other calls to ``others``."""
+        """Handle ``BalancesRequest``; pass all other calls to ``others``."""
 
         async def handle(sender: SiteId, message: Call) -> Reply:
-            if not isinstance(message, BalancesWanted):
+            if not isinstance(message, BalancesRequest):
                 return await others(sender, message)
             site = self.core.site
             statements = []
@@ -82,7 +82,7 @@ class Overview:
         statements = {}
         problem = f"its residency excludes this site, or {name} does not have its entry yet"
         try:
-            reply = await call_site(self.core, coordinator, BalancesWanted(tuple(entry.name for entry in entries)))
+            reply = await call_site(self.core, coordinator, BalancesRequest(tuple(entry.name for entry in entries)))
             if isinstance(reply, Statements):
                 statements = {statement.application: statement for statement in reply.statements}
         except AtollError as error:
@@ -117,7 +117,7 @@ class Overview:
                 f"application {name} has used {used} its quota of {format_limit(quota.limit, quota.size)}",
                 f"atoll limits {name} shows what is left; to allow more, raise {KEYS[quota.limit]} with atoll apply",
                 scope="site" if is_own and is_news else "elsewhere",
-                readers=~Reader.STATUS if is_own else Reader.ALERTS,
+                readers=~Audience.STATUS if is_own else Audience.ALERTS,
                 alert_key=f"quota {name} {KEYS[quota.limit]} {quota.size} {quota.part:.0%}",
                 origins=_list_origins(self.directory.entries[name]),
             )

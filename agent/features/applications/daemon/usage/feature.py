@@ -22,8 +22,8 @@ from agent.drivers.system.link_timeouts import link_timeout
 from agent.features.applications.daemon.usage.fleet_report import FleetUsage
 from agent.features.applications.daemon.usage.gaps import UsageGaps
 from agent.features.applications.daemon.usage.gateway_usage import GatewayUsage
-from agent.features.applications.daemon.usage.replication import UsageCopies
-from agent.features.applications.daemon.usage.revocation_watch import ShutOut
+from agent.features.applications.daemon.usage.replication import UsageReplication
+from agent.features.applications.daemon.usage.revocation_watch import RevocationWatch
 from agent.features.applications.daemon.usage.site_usage import SiteUsage
 from agent.features.applications.drivers.usage_store import UsageStore
 from agent.features.applications.logic.usage.query import read_query
@@ -53,7 +53,7 @@ async def wire_usage(core: Core) -> UsageFeature:
     """Store the gateway's counts, copy them to other sites, and report them."""
     inference = core.get_feature(ModelsFeature).inference
     usage = SiteUsage(core.settings.usage_path, lambda: core.site.identities.groups)
-    copies = UsageCopies(core.site, core.mesh, usage, core.settings.state_dir)
+    copies = UsageReplication(core.site, core.mesh, usage, core.settings.state_dir)
     fleet = FleetUsage(
         core.questions,
         partial(_list_sites, core),
@@ -63,7 +63,7 @@ async def wire_usage(core: Core) -> UsageFeature:
     )
     gateway = GatewayUsage(core, usage, fleet, inference.post)
     gaps = UsageGaps(core.site, core.store, usage)
-    shut_out = ShutOut(core, inference.post)
+    shut_out = RevocationWatch(core, inference.post)
     await shut_out.load()
     inference.on_usage = gateway.receive
     inference.on_gateway_start.append(shut_out.tell_gateway)

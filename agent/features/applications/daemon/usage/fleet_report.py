@@ -27,7 +27,15 @@ from agent.logic.serving.error_responses import TooLarge
 from agent.logic.training.origin_policy import WITHHELD
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
-from agent.wire.usage_records import LEDGERS_MAX, Ledger, LedgerHead, LedgerList, LedgersWanted, SumsWanted, UsageSums
+from agent.wire.usage_records import (
+    LEDGERS_MAX,
+    Ledger,
+    LedgerHead,
+    LedgerList,
+    LedgersRequest,
+    UsageSums,
+    UsageSumsRequest,
+)
 
 REPORT_ROWS_MAX: Final = 100_000
 """So many fit into an answer of the admin socket: a month by day for 1,000 applications."""
@@ -65,7 +73,7 @@ class FleetUsage:
             raise UsageError(f"no site is called {min(unknown)!r:.80}", mend="atoll members lists them")
         earlier = {(site, self.find_place(site)) for site, name in sites.items() if name in query.withheld_from}
         asked = replace(query, withheld_from=())  # many names would not fit into a question
-        wanted = LedgersWanted(tuple(asked.spell().items()), reported_in=tuple({place for _, place in earlier}))
+        wanted = LedgersRequest(tuple(asked.spell().items()), reported_in=tuple({place for _, place in earlier}))
         lists = await ask_fleet(
             sites.values(), lambda name: self._list_ledgers(name, wanted), wait_s=STEP_S_MAX, sites_max=None
         )
@@ -110,7 +118,7 @@ class FleetUsage:
         sites = dict(list(self.list_sites().items())[1:])
         since = datetime.fromtimestamp(now, UTC).date() - timedelta(KEPT_DAYS - 1)
         query = read_query({"since": str(since)}, now)
-        wanted = LedgersWanted(tuple(query.spell().items()))
+        wanted = LedgersRequest(tuple(query.spell().items()))
         copies = (head for head in heads if head.ledger.site in sites and head.ledger.receipt_for is None)
         lacking = {head.ledger.id: head for head in copies if query.overlaps(head.ledger)}
 
@@ -127,7 +135,7 @@ class FleetUsage:
             await ask_fleet(names, search, wait_s=SEARCH_S_MAX, sites_max=None)
         return not lacking
 
-    async def _list_ledgers(self, name: str, wanted: LedgersWanted) -> LedgerList:
+    async def _list_ledgers(self, name: str, wanted: LedgersRequest) -> LedgerList:
         pages = []
         for _ in range(LIST_PAGES_MAX):
             answer = await self.questions.ask(name, USAGE_LEDGERS, pack_json(wanted))
@@ -166,7 +174,7 @@ class FleetUsage:
         sums: Sums = {}
         ids = tuple(head.ledger.id for head in heads)
         parameters = tuple(query.spell().items())
-        waiting = [SumsWanted(parameters, ids[at : at + LEDGERS_MAX]) for at in range(0, len(ids), LEDGERS_MAX)]
+        waiting = [UsageSumsRequest(parameters, ids[at : at + LEDGERS_MAX]) for at in range(0, len(ids), LEDGERS_MAX)]
         while waiting:
             wanted = waiting.pop()
             answer = await self.questions.ask(name, USAGE_SUMS, pack_json(wanted))

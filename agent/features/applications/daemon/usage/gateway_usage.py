@@ -7,7 +7,7 @@ from typing import Final
 from agent.config.data_origins import dataset_origin
 from agent.daemon.api.data_provenance import answering, encode
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.applications.daemon.usage.fleet_report import FleetUsage
 from agent.features.applications.daemon.usage.site_usage import SiteUsage
@@ -25,9 +25,9 @@ from agent.wire.usage_records import (
     Labels,
     Ledger,
     UsageCounted,
+    UsageCountsRequest,
     UsageReportAsked,
     UsageReportMade,
-    UsageWanted,
 )
 
 COLLECT_S_MAX: Final = 2.0
@@ -42,7 +42,11 @@ class GatewayUsage:
     """The control process's end."""
 
     def __init__(
-        self, core: Core, usage: SiteUsage, fleet: FleetUsage, post: Callable[[UsageWanted | UsageReportMade], bool]
+        self,
+        core: Core,
+        usage: SiteUsage,
+        fleet: FleetUsage,
+        post: Callable[[UsageCountsRequest | UsageReportMade], bool],
     ) -> None:
         self._core = core
         self._usage = usage
@@ -96,7 +100,7 @@ class GatewayUsage:
         call = self._call
         collected = self._collected[call] = asyncio.get_running_loop().create_future()
         try:
-            if self._post(UsageWanted(call, closes)):
+            if self._post(UsageCountsRequest(call, closes)):
                 await asyncio.wait([collected], timeout=COLLECT_S_MAX)
         finally:
             self._collected.pop(call, None)
@@ -136,7 +140,7 @@ class GatewayUsage:
                 f" here have met it, and {100 * entry.target_share:g} % should",
                 f"atoll usage --application {entry.name} --since today --by model,served_by shows where;"
                 " raise its share, or serve the model at more or nearer sites",
-                readers=~Reader.STATUS,
+                readers=~Audience.STATUS,
                 alert_key=f"latency target {entry.name}",
                 origins=tuple(sorted(self._origins[entry.name])),
             )

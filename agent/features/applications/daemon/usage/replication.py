@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import monotonic_s
@@ -19,8 +19,8 @@ from agent.features.applications.drivers.usage_store import UsageStore
 from agent.features.applications.logic.usage.replication_plan import (
     COPY_EVERY_S,
     METERED_EVERY_S,
-    CopyPlan,
-    Keeper,
+    ReplicaHolder,
+    ReplicationPlan,
     may_keep,
 )
 from agent.foundation.disk_space import RESERVE_BYTES
@@ -43,15 +43,15 @@ FREE_BYTES_MIN: Final = 2 * RESERVE_BYTES
 _log = logging.getLogger("atoll.usage")
 
 
-class UsageCopies:
-    """Performs the ``CopyPlan``. A site also passes on the ledgers of retired sites, since nobody else would."""
+class UsageReplication:
+    """Performs the ``ReplicationPlan``. A site also passes on the ledgers of retired sites, since nobody else would."""
 
     def __init__(self, site: Site, mesh: MeshClient, usage: SiteUsage, folder: Path) -> None:
         self._site = site
         self._mesh = mesh
         self._usage = usage
         self._folder = folder
-        self._plan = CopyPlan()
+        self._plan = ReplicationPlan()
         self._uncopied: dict[bytes, tuple[LedgerHead, float]] = {}
         """The oldest head of each ledger that no other site has, and since when."""
 
@@ -127,15 +127,17 @@ class UsageCopies:
         self._plan.forget(lambda other: other not in living)
         return await self.copy(is_urgent=True)
 
-    def _list_keepers(self) -> Iterator[Keeper]:
+    def _list_keepers(self) -> Iterator[ReplicaHolder]:
         for member in self._site.swim.members().values():
             record = member.record
             identity = self._site.identities.get(member.site)
             if identity is not None and member.state not in LOST and supports(record, Capability.APPLICATIONS):
                 place = identity.claims.jurisdiction
-                yield Keeper(member.site, place, record.mark, record.is_metered, bool(record.closed or record.homes))
+                yield ReplicaHolder(
+                    member.site, place, record.mark, record.is_metered, bool(record.closed or record.homes)
+                )
 
-    async def _send(self, keeper: Keeper, heads: list[LedgerHead]) -> None:
+    async def _send(self, keeper: ReplicaHolder, heads: list[LedgerHead]) -> None:
         try:
             for _ in range(CALLS_MAX):
                 confirmed = [(head, self._plan.get_confirmed(keeper, head)) for head in heads]
@@ -149,7 +151,7 @@ class UsageCopies:
             _log.debug("%s has not taken its copy of the usage: %s", short(keeper.site), error)
             self._plan.fail(keeper, monotonic_s())
 
-    async def _call(self, keeper: Keeper, parts: tuple[LedgerPart, ...]) -> tuple[int, ...]:
+    async def _call(self, keeper: ReplicaHolder, parts: tuple[LedgerPart, ...]) -> tuple[int, ...]:
         member = self._site.swim.members().get(keeper.site)
         if member is None:
             raise Refused("it is no longer a member")
@@ -168,7 +170,7 @@ class UsageCopies:
                 "advice",
                 "no other site has a copy of some of this site's usage",
                 "run a second site of this release within its residency, or make backups (docs/operate/usage.md)",
-                readers=Reader.DOCTOR,
+                readers=Audience.DOCTOR,
                 origins=tuple({origin for ledger in late for origin in ledger.origins}),
             )
 

@@ -17,12 +17,12 @@ from agent.drivers.system.ticks import sleep_until_tick
 from agent.foundation.state_entries import StateFile
 from agent.logic.identity.certificates import issuer_removed
 from agent.logic.site.unreachable_reason_codes import UnreachableReason
-from agent.wire.usage_records import UsageShutOut
+from agent.wire.usage_records import UsageSiteRevoked
 
 LOOK_EVERY_S: Final = 2.0
 
 
-class ShutOut:
+class RevocationWatch:
     """Follows whether the members refuse this site, stores that, and tells the gateway."""
 
     def __init__(self, core: Core, post: Callable[[object], bool]) -> None:
@@ -40,7 +40,7 @@ class ShutOut:
 
     def tell_gateway(self) -> None:
         """Send the present state; a new gateway needs it too."""
-        self._post(UsageShutOut(self._is_shut_out))
+        self._post(UsageSiteRevoked(self._is_shut_out))
 
     async def keep_looking(self) -> None:
         """Run until cancelled."""

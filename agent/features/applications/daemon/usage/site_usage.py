@@ -23,7 +23,7 @@ from agent.logic.training.origin_policy import WITHHELD, Recipient
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.question_types import Packed
 from agent.wire.residency_matching import Group
-from agent.wire.usage_records import LEDGERS_MAX, Figures, Ledger, LedgerList, LedgersWanted, RowKey, SumsWanted
+from agent.wire.usage_records import LEDGERS_MAX, Figures, Ledger, LedgerList, LedgersRequest, RowKey, UsageSumsRequest
 
 T = TypeVar("T")
 WRITE_EVERY_S: Final = 2.0
@@ -142,7 +142,7 @@ class SiteUsage:
 
     async def list_ledgers(self, arguments: Mapping[str, Any], _by: str = "") -> Packed:
         """Answer ``usage-ledgers``."""
-        wanted = unpack_json(LedgersWanted, arguments)
+        wanted = unpack_json(LedgersRequest, arguments)
         query = read_query(dict(wanted.query), wall_s())
         recipient = RECIPIENT.get()
         earlier = [Recipient("elsewhere", place, self._list_groups()) for place in wanted.reported_in]
@@ -159,7 +159,7 @@ class SiteUsage:
 
     async def sum_ledgers(self, arguments: Mapping[str, Any], _by: str = "") -> Packed:
         """Answer ``usage-sums``."""
-        wanted = unpack_json(SumsWanted, arguments)
+        wanted = unpack_json(UsageSumsRequest, arguments)
         query = read_query(dict(wanted.query), wall_s())
         recipient = RECIPIENT.get()
         ids = set(wanted.ledgers)

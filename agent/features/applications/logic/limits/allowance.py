@@ -27,7 +27,7 @@ from agent.wire.usage_records import QUARTER_S
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class ReportInterval:
     """How often a site reports on an application that sends requests."""
 
     steady_s: float
@@ -36,8 +36,8 @@ class Pace:
     """Near a limit, once ``URGENT_BURST`` is spent."""
 
 
-WIRED: Final = Pace(10.0, 0.1)
-METERED: Final = Pace(60.0, 10.0)
+WIRED: Final = ReportInterval(10.0, 0.1)
+METERED: Final = ReportInterval(60.0, 10.0)
 URGENT_BURST: Final = 20
 """So many reports may follow each other without a pause, which keeps small limits exact."""
 URGENT_PER_S: Final = 10.0

@@ -127,7 +127,7 @@ class Coordinator:
                 self._outdate(application, self._ledgers[application].active)
 
     def take_outdated(self) -> dict[SiteId, set[str]]:
-        """Return, once, the applications for which each site is to get ``ReportsWanted``."""
+        """Return, once, the applications for which each site is to get ``ReportsRequest``."""
         outdated = self._outdated
         self._outdated = {}
         return outdated

@@ -93,7 +93,7 @@ class SlotPool:
             self._remove(site)
 
     def take_recalls(self) -> set[SiteId]:
-        """Return, once, the sites that are to get ``ReportsWanted``."""
+        """Return, once, the sites that are to get ``ReportsRequest``."""
         recalls = self._recalls
         self._recalls = set()
         return recalls

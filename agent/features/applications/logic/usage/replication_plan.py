@@ -22,7 +22,7 @@ AWAY_S_MAX: Final = 3600.0
 """The copies of an absent site count for this long, so that a restart does not send a year of usage elsewhere."""
 
 
-class Keeper(NamedTuple):
+class ReplicaHolder(NamedTuple):
     """A living member that can keep copies."""
 
     site: SiteId
@@ -47,15 +47,15 @@ def may_keep(ledger: Ledger, jurisdiction: str, groups: Sequence[Group]) -> bool
     return all(is_within(jurisdiction, label, groups) for label in ledger.labels)
 
 
-class CopyPlan:
+class ReplicationPlan:
     """Remembers what other sites have confirmed. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._known: dict[SiteId, _Known] = {}
 
     def choose(
-        self, heads: Iterable[LedgerHead], keepers: Sequence[Keeper], groups: Sequence[Group], now: float
-    ) -> dict[Keeper, list[LedgerHead]]:
+        self, heads: Iterable[LedgerHead], keepers: Sequence[ReplicaHolder], groups: Sequence[Group], now: float
+    ) -> dict[ReplicaHolder, list[LedgerHead]]:
         """Return the ledgers that each site should have, and has not confirmed."""
         self._follow(keepers, now)
         lacking = [head for head in heads if not head.ledger.has_floor and self.count_copies(head) < COPIES]
@@ -71,14 +71,14 @@ class CopyPlan:
                     due[keeper].append(head)
         return dict(due)
 
-    def may_call(self, keeper: Keeper, now: float, *, is_metered: bool) -> bool:
+    def may_call(self, keeper: ReplicaHolder, now: float, *, is_metered: bool) -> bool:
         """Whether it is time for the next call; ``is_metered``: this site pays for its traffic."""
         known = self._known.get(keeper.site)
         if known is None or not (is_metered or keeper.is_metered):
             return True
         return now - known.called_at >= METERED_EVERY_S
 
-    def get_confirmed(self, keeper: Keeper, head: LedgerHead) -> int | None:
+    def get_confirmed(self, keeper: ReplicaHolder, head: LedgerHead) -> int | None:
         """Return the sequence number up to which a site has the ledger; None if it has not said."""
         known = self._known.get(keeper.site)
         return None if known is None else known.sequences.get(head.ledger.id)
@@ -87,11 +87,11 @@ class CopyPlan:
         """Return how many other sites have the ledger up to this head."""
         return sum(known.sequences.get(head.ledger.id, 0) >= head.sequence for known in self._known.values())
 
-    def confirm(self, keeper: Keeper, ledger: bytes, sequence: int, now: float) -> None:
+    def confirm(self, keeper: ReplicaHolder, ledger: bytes, sequence: int, now: float) -> None:
         """Note a site's answer."""
         self._note_call(keeper, now).sequences[ledger] = sequence
 
-    def fail(self, keeper: Keeper, now: float) -> None:
+    def fail(self, keeper: ReplicaHolder, now: float) -> None:
         """Note that a site has not taken its copies."""
         self._note_call(keeper, now).failed_at = now
 
@@ -99,12 +99,12 @@ class CopyPlan:
         """Stop counting the copies at these sites."""
         self._known = {site: known for site, known in self._known.items() if not is_gone(site)}
 
-    def _note_call(self, keeper: Keeper, now: float) -> _Known:
+    def _note_call(self, keeper: ReplicaHolder, now: float) -> _Known:
         known = self._known.setdefault(keeper.site, _Known(keeper.run, now))
         known.called_at = now
         return known
 
-    def _follow(self, keepers: Sequence[Keeper], now: float) -> None:
+    def _follow(self, keepers: Sequence[ReplicaHolder], now: float) -> None:
         runs = {keeper.site: keeper.run for keeper in keepers}
         for site, known in list(self._known.items()):
             if runs.get(site) == known.run:
@@ -112,7 +112,7 @@ class CopyPlan:
             elif site in runs or now - known.seen_at > AWAY_S_MAX:
                 del self._known[site]
 
-    def _rank(self, owner: SiteId, now: float, keeper: Keeper) -> tuple[bool, bool, bool, bytes]:
+    def _rank(self, owner: SiteId, now: float, keeper: ReplicaHolder) -> tuple[bool, bool, bool, bytes]:
         """Rendezvous hashing by owner: all who pass on a retired site's ledger choose the same sites."""
         known = self._known.get(keeper.site)
         has_failed = known is not None and now - known.failed_at < FAILED_PAUSE_S

@@ -18,7 +18,7 @@ from agent.features.backups.cli.recovery.sources import Source, keep_only_sample
 from agent.features.backups.cli.recovery.workspace import Workspace
 from agent.features.backups.daemon.search import FoundBackup, fetch_backup, search_backups
 from agent.features.backups.drivers.backup_folder import BackupFolder, StoredBackup, read_stored_backup
-from agent.features.backups.settings import BackupsPart
+from agent.features.backups.settings import BackupsSection
 from agent.foundation.errors import AtollError, Corruption, NotFound, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.logic.identity.passphrase_normalization import normalized
@@ -107,7 +107,7 @@ class BackupSearch:
             self._report.unanswered = sorted(silent.union(self._report.unanswered))
         found.sort(key=lambda entry: entry.backup.description.made_at, reverse=True)
         wanted = [entry for entry in found if self._is_wanted(entry)]
-        if not wanted and (self.is_asked_for or self._workspace.settings.get_section(BackupsPart).recipients):
+        if not wanted and (self.is_asked_for or self._workspace.settings.get_section(BackupsSection).recipients):
             raise self._explain_absence(found)
         if wanted and not self._args.backup:
             await self._report_damaged(wanted)
@@ -142,7 +142,7 @@ class BackupSearch:
         settings = self._workspace.settings
         if self._place is not None:
             return [self._place]
-        folder = settings.get_section(BackupsPart).folder
+        folder = settings.get_section(BackupsSection).folder
         folders = [folder] if folder else []
         return [*folders, *settings.backups_dir.glob("own")]
 

@@ -18,7 +18,7 @@ from agent.cli.shared.output import abridged
 from agent.config.settings import SiteSettings
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.temporary_agent import Attendance, meet_fleet, run_temporarily
+from agent.daemon.temporary_agent import SitePresence, meet_fleet, run_temporarily
 from agent.drivers.mesh.routes import JOIN_BODY_BYTES_MAX
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
@@ -40,7 +40,7 @@ from agent.logic.identity.jurisdiction_parsing import parse_jurisdiction
 from agent.logic.identity.renewal_protocol import RenewalReply, RenewalRequest, check_renewal
 from agent.logic.identity.replaced_identities import predecessors
 from agent.logic.identity.trust_log_entries import RevokeSite
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.questions import CHALLENGE, NAMESAKES, NOTHING
 
@@ -130,17 +130,17 @@ class RootAdmission:
                 mend="check --name; if that machine was stolen, add --force",
             )
 
-    async def _find_namesakes(self, core: Core, attendance: Attendance) -> list[Identity]:
+    async def _find_namesakes(self, core: Core, attendance: SitePresence) -> list[Identity]:
         names = [core.site.identity.claims.name, *attendance.answered]
         wanted = NAMESAKES.arguments(name=self._name)
         asked = await ask_fleet(names, lambda name: core.questions.ask(name, NAMESAKES, wanted))
         found = []
         for text in {text for answer in asked.answers.values() for text in answer.passports[:REPLACES_MAX]}:
             with suppress(AtollError, ValueError):  # another site may send anything
-                found.append(read_passport(unpack(Passport, bytes.fromhex(text)), self._root.certificate))
+                found.append(read_passport(unpack(CertificateChain, bytes.fromhex(text)), self._root.certificate))
         return found
 
-    def _choose_claims(self, core: Core, known: Sequence[Identity], attendance: Attendance) -> Claims:
+    def _choose_claims(self, core: Core, known: Sequence[Identity], attendance: SitePresence) -> Claims:
         args, name, trust = self._args, self._name, core.site.trust
         namesakes = [identity for identity in known if identity.claims.name == name]
         if namesakes:
@@ -165,7 +165,7 @@ class RootAdmission:
         return replace(place, replaces=replaces)
 
 
-def require_fleet(core: Core, attendance: Attendance, *, is_forced: bool) -> None:
+def require_fleet(core: Core, attendance: SitePresence, *, is_forced: bool) -> None:
     """Raise ``Unreachable`` if no site has answered, unless this one is known to be the only one."""
     has_log = bool(core.site.trust.height)
     if has_log and (attendance.answered or is_forced):

@@ -8,7 +8,7 @@ from dataclasses import replace
 from agent.cli.shared.config_lookup import config_path, own_config
 from agent.cli.site.environment_proxy import keep_proxy
 from agent.cli.site.join import announced, keep_seeds
-from agent.cli.site.join_client import IssuedCredentials, Ways, admit
+from agent.cli.site.join_client import ConnectOptions, IssuedCredentials, admit
 from agent.cli.site.rejoin import KeyIsGone, readmit
 from agent.config.initial_config_file import render
 from agent.config.proxy_settings import proxy_of
@@ -61,8 +61,8 @@ def admit_with_token(args: argparse.Namespace, token: Token, workspace: Workspac
     return workspace
 
 
-def _find_ways(token: Token, settings: SiteSettings) -> Ways:
-    return Ways(settings.seeds, proxy_of(settings.network), os.environ, lambda: announced(token, settings))
+def _find_ways(token: Token, settings: SiteSettings) -> ConnectOptions:
+    return ConnectOptions(settings.seeds, proxy_of(settings.network), os.environ, lambda: announced(token, settings))
 
 
 def _store(admission: IssuedCredentials, settings: SiteSettings) -> keystore.SiteKeys:

@@ -3,10 +3,10 @@
 import json
 import sys
 
-from agent.features.language.workers.comparison.conversion_findings import NotCompared, Order, Wrong
+from agent.features.language.workers.comparison.conversion_findings import ComparisonRequest, NotCompared, Wrong
 
 
-def verdict(order: Order) -> tuple[str, str]:
+def verdict(order: ComparisonRequest) -> tuple[str, str]:
     """Return ``right``, ``wrong`` or ``unknown``, and a sentence for the user."""
     try:
         # Each takes seconds to import.
@@ -24,5 +24,5 @@ def verdict(order: Order) -> tuple[str, str]:
 
 
 def run() -> str:
-    """Return the verdict on the ``Order`` of the standard input, both in JSON; for ``confined_converter``."""
-    return json.dumps(verdict(Order(**json.load(sys.stdin.buffer))))
+    """Return the verdict on the ``ComparisonRequest`` on standard input, both in JSON; for ``confined_converter``."""
+    return json.dumps(verdict(ComparisonRequest(**json.load(sys.stdin.buffer))))

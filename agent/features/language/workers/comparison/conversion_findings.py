@@ -19,7 +19,7 @@ SPARE_BYTES = 768 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class ComparisonRequest:
     """What to compare."""
 
     source: str

@@ -24,8 +24,8 @@ from agent.features.language.logic.text_request import read_text_request
 from agent.features.language.workers.comparison.conversion_findings import (
     SAFELY,
     TEXTS,
+    ComparisonRequest,
     NotCompared,
-    Order,
     Wrong,
     require_memory,
 )
@@ -93,7 +93,7 @@ def compare_prompts(notes: Mapping[str, str], original: Any) -> None:
             )
 
 
-def compare_decoder(order: Order) -> str:
+def compare_decoder(order: ComparisonRequest) -> str:
     """Return how well the tokens and scores agree.
 
     Raises:
@@ -159,7 +159,7 @@ class _Widened(torch.nn.Module):
         return found
 
 
-def original_scores(order: Order, tokens: Sequence[int]) -> tuple[Array, Array]:
+def original_scores(order: ComparisonRequest, tokens: Sequence[int]) -> tuple[Array, Array]:
     """Return transformers' scores after each token, with the weights as they are and rounded.
 
     Raises:
@@ -196,7 +196,9 @@ def original_scores(order: Order, tokens: Sequence[int]) -> tuple[Array, Array]:
     return scores_before_and_after_rounding(model, order, tokens)
 
 
-def scores_before_and_after_rounding(model: Any, order: Order, tokens: Sequence[int]) -> tuple[Array, Array]:
+def scores_before_and_after_rounding(
+    model: Any, order: ComparisonRequest, tokens: Sequence[int]
+) -> tuple[Array, Array]:
     """As ``original_scores``, for a model in memory, which stays rounded."""
     with torch.no_grad():
         wanted = _widen(model, order)
@@ -211,7 +213,7 @@ def model_class(config: Any) -> Any:
     return AutoModelForImageTextToText if hasattr(config, "vision_config") else AutoModelForCausalLM
 
 
-def _widen(model: Any, order: Order) -> dict[_Widened, int]:
+def _widen(model: Any, order: ComparisonRequest) -> dict[_Widened, int]:
     """Let the model compute in float32; return the bits that the conversion has given each matrix."""
     head, wanted = model.get_output_embeddings().weight, dict[_Widened, int]()
     layers = model.config.get_text_config().num_hidden_layers

@@ -18,8 +18,8 @@ from agent.drivers.model_files.safetensors_files import weight_files
 from agent.features.language.workers.comparison.conversion_findings import (
     SAFELY,
     TEXTS,
+    ComparisonRequest,
     NotCompared,
-    Order,
     Wrong,
     require_memory,
 )
@@ -37,7 +37,7 @@ _QUANTIZED: Final = (b"QuantizeLinear", b"DequantizeLinear", b"MatMulInteger", b
 _WEIGHTS: Final = {"use_safetensors": True, "dtype": torch.float32, "attn_implementation": "eager"}
 
 
-def compare_encoder(order: Order) -> str:
+def compare_encoder(order: ComparisonRequest) -> str:
     """Return how well the tokens and answers agree.
 
     Raises:

@@ -48,7 +48,7 @@ DIGITS_MARGIN = 1.02
 
 
 @dataclass(slots=True, eq=False)
-class _Question:
+class _PendingRequest:
     """One request and what is known of its answer."""
 
     work: Work
@@ -79,12 +79,12 @@ class EncoderRequests:
         self.trial, self.trial_cost = TRIALS[settings.task], TRIAL_TOKENS
         """See ``LanguageRequests``."""
         self._inbox = RequestInbox(signature, self._read)
-        self._questions: list[_Question] = []
+        self._questions: list[_PendingRequest] = []
         sample = encoder.finished(encoder.run(tokenizer.texts([SHORT]))[0], None)
         self._number_bytes = DIGITS_MARGIN * len(element(sample).item()) / len(sample)
         """The length of a number of this model's vectors in JSON."""
         is_sensitive = encoder.differs_together(*tokenizer.texts([SHORT, LONG]))
-        self._schedule = TextSchedule[_Question](0 if is_sensitive else RUN_TOKENS_MAX)
+        self._schedule = TextSchedule[_PendingRequest](0 if is_sensitive else RUN_TOKENS_MAX)
 
     # --- golden question and first run -------------------------------------------------------------
     def run_plain(self, feeds: dict[str, Array]) -> list[Array]:
@@ -97,7 +97,7 @@ class EncoderRequests:
         """Read requests until the gateway closes its end."""
         self._inbox.listen(link)
 
-    def _read(self, work: Work, request: InferRequest, content: Any) -> _Question:
+    def _read(self, work: Work, request: InferRequest, content: Any) -> _PendingRequest:
         parsed, texts = self._tokenize(content)
         if not texts:  # the golden question has none either
             raise UsageError("the request has an empty list of texts")
@@ -107,7 +107,7 @@ class EncoderRequests:
             if self._answer_bytes_max and not work.ring.is_call:
                 bytes_max = self._answer_bytes_max
             self._check_answer_size(parsed, len(texts), bytes_max)
-        return _Question(work, request, parsed, texts)
+        return _PendingRequest(work, request, parsed, texts)
 
     def _check_answer_size(self, parsed: EmbeddingRequest, count: int, bytes_max: int) -> None:
         """Refuse texts whose vectors would not fit into a response, before they are computed."""
@@ -145,7 +145,7 @@ class EncoderRequests:
                 if not question.work.is_paused or question.work.link.is_over:
                     self._send(question)
 
-    def _begin(self, one: _Question) -> None:
+    def _begin(self, one: _PendingRequest) -> None:
         one.work.begin_run()
         self._questions.append(one)
         self._schedule.add(one, [len(text.ids) for text in one.texts])
@@ -169,12 +169,12 @@ class EncoderRequests:
             if len(question.found) == len(question.texts):
                 self._end(question)
 
-    def _end(self, one: _Question, error: AtollError | MemoryError | None = None) -> None:
+    def _end(self, one: _PendingRequest, error: AtollError | MemoryError | None = None) -> None:
         """Note that the texts of a request are done, or that it has failed."""
         self._schedule.remove(one)
         one.work.ended_at, one.error = time.monotonic(), error
 
-    def _send(self, one: _Question) -> None:
+    def _send(self, one: _PendingRequest) -> None:
         """Answer a request that has ended; otherwise send a keepalive if one is due."""
         work, error = one.work, one.error
         if not work.ended_at:
@@ -202,7 +202,7 @@ class EncoderRequests:
             work.fail(too_large)
 
     @contextmanager
-    def _stoppable(self, one: _Question) -> Iterator[Any]:
+    def _stoppable(self, one: _PendingRequest) -> Iterator[Any]:
         """Return options for a run that ends when nobody waits for the answer any more."""
         options, has_ended = run_options(), threading.Event()
 

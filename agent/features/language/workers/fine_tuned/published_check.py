@@ -7,7 +7,7 @@ import torch
 from torch import Tensor, nn
 
 from agent.features.language.workers.comparison import decoder_comparison as decoder
-from agent.features.language.workers.comparison.conversion_findings import Order, Wrong
+from agent.features.language.workers.comparison.conversion_findings import ComparisonRequest, Wrong
 from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.workers.training.hugging_face.fine_tuned import FineTuned
 from agent.workers.training.hugging_face.publishing import Evaluate, EvaluationEnded
@@ -29,7 +29,7 @@ def generates_alike(model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate
     with torch.no_grad():
         trained = model.model.eval().float().cpu()(input_ids=torch.tensor([tokens])).logits[0]
     merged = model.merge()
-    exact, rounded = decoder.scores_before_and_after_rounding(merged, Order("", "", notes), tokens)
+    exact, rounded = decoder.scores_before_and_after_rounding(merged, ComparisonRequest("", "", notes), tokens)
     return (
         decoder.distance(exact, trained.numpy()) <= max(decoder.EXACT_MAX, model.error_max)
         and decoder.exact_distance(graph, weights, tokens, rounded) <= decoder.EXACT_MAX

@@ -19,7 +19,7 @@ Content = TypeVar("Content")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Kept(Generic[Content]):
+class CachedPrefix(Generic[Content]):
     """A conversation."""
 
     owner: int
@@ -29,13 +29,13 @@ class Kept(Generic[Content]):
     """Its keys and values."""
 
 
-class KeptPrefixes(Generic[Content]):
+class PrefixCache(Generic[Content]):
     """The conversations used last."""
 
     def __init__(self, tokens_max: int, step: int = 1) -> None:
         """``tokens_max``: of all conversations together, each of which takes the next multiple of ``step``."""
         self._tokens_max, self._step = tokens_max, step
-        self._kept: list[Kept[Content]] = []
+        self._kept: list[CachedPrefix[Content]] = []
         """The one used last is at the end."""
 
     @property
@@ -73,7 +73,7 @@ class KeptPrefixes(Generic[Content]):
         begun = [prefix for prefix in own if common_length(prefix.tokens, tokens) == len(prefix.tokens)]
         self._kept = [prefix for prefix in self._kept if prefix not in begun]
         self._forget_down_to(self._tokens_max - needed)
-        self._kept.append(Kept(owner, tokens, read()))
+        self._kept.append(CachedPrefix(owner, tokens, read()))
 
     def _forget_down_to(self, tokens: int) -> None:
         while self.tokens > tokens:

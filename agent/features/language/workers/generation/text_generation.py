@@ -17,7 +17,7 @@ import numpy.typing as npt
 
 from agent.features.language.workers.generation.gpu_cache_pool import GpuCachePool
 from agent.features.language.workers.generation.kv_cache_storage import round_up
-from agent.features.language.workers.generation.prefix_cache import TOKENS_MIN, KeptPrefixes, common_length
+from agent.features.language.workers.generation.prefix_cache import TOKENS_MIN, PrefixCache, common_length
 from agent.features.language.workers.generation.schedule import Move, Schedule, TokenSequence
 from agent.foundation.memory_shortage import shortage_of
 from agent.logic.serving.error_responses import MemoryShortage
@@ -107,7 +107,7 @@ class TextGeneration:
         self._schedule = Schedule(model.rows, model.piece_max)
         self._joined: list[TokenSequence] = []
         """The requests, the first to come first. Those without a row wait for memory."""
-        self._kept = KeptPrefixes[Cache](model.tokens_max, model.page_tokens)
+        self._kept = PrefixCache[Cache](model.tokens_max, model.page_tokens)
         self.vocabulary = model.vocabulary
         """Number of tokens that the model knows."""
 

@@ -149,7 +149,7 @@ def _heads(attention: Any, rows: Tensor) -> Tensor:
     return rows.reshape(-1, attention.num_heads, attention.head_dim)
 
 
-class _Hearing(torch.nn.Module):
+class _AudioEncoder(torch.nn.Module):
     """The encoder, and the keys and values that each layer of the decoder makes of its output."""
 
     def __init__(self, model: Any) -> None:
@@ -165,7 +165,7 @@ class _Hearing(torch.nn.Module):
         return found
 
 
-class _Writing(torch.nn.Module):
+class _DecoderStep(torch.nn.Module):
     """One step of the decoder. Unlike in transformers, all beams share the keys and values of the recording."""
 
     def __init__(self, model: Any) -> None:
@@ -233,8 +233,8 @@ class WhisperModel(Original):
         free = {"tokens": {0: "beams"}, **{name: {0: "beams", 2: "length"} for name in written}}
         features = {"features": torch.zeros(1, config.num_mel_bins, FRAMES)}
         return [
-            traced(_Hearing(self._model), features, [*heard], {}),
-            traced(_Writing(self._model), inputs, ["scores", *(f"kept_{at}" for at in range(count))], free),
+            traced(_AudioEncoder(self._model), features, [*heard], {}),
+            traced(_DecoderStep(self._model), inputs, ["scores", *(f"kept_{at}" for at in range(count))], free),
         ]
 
     def pairs(self, pipeline: Whisper) -> Iterator[Pair]:

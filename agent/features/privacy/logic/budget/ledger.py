@@ -30,7 +30,7 @@ from agent.features.privacy.logic.budget.plan import evaluations_of, metrics_cos
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.training.ledger_rows import CORRECTION, RECOVERED
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.logic.training.trainer_messages import AttemptFailed, Plan
 from agent.wire.catalog_documents import Job, Privacy
 from agent.wire.membership_records import Counter
@@ -123,7 +123,7 @@ class Ledger:
 
     dataset: str
     accounts: dict[str, Account]
-    floor: PrivacyFloor
+    floor: MinimumPrivacy
     is_open: Callable[[str], bool]
     """Whether a job may still train."""
     now_s: float

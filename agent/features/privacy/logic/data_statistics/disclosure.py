@@ -15,7 +15,7 @@ from agent.features.privacy.logic.answers import (
     ClassCounts,
     ColumnStatistics,
     HistogramBar,
-    NumberFigures,
+    NumberStatistics,
     TableStatistics,
 )
 from agent.features.privacy.logic.data_statistics.buckets import bar_edges, edges
@@ -93,7 +93,7 @@ def _classes(names: Sequence[str], total: ColumnTotal, missing: int) -> tuple[in
     return shown_missing, ClassCounts(classes=counts, others=cells[-1] if others else 0)
 
 
-def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, NumberFigures]:
+def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, NumberStatistics]:
     count = total.count
     # Sites send buckets for a limited number of columns, and for every column with few different values.
     buckets = total.buckets if total.buckets.total() == count else Counter()
@@ -115,7 +115,7 @@ def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, N
     cells, shown_missing = _hidden([b - a for a, b in pairwise([0, *before, count])], missing)
     ends = pairwise([None, *(lower[start] for start in starts), None])
     bars = [HistogramBar(from_=a, to=b, rows=rows) for (a, b), rows in zip(ends, cells, strict=True)]
-    return shown_missing, NumberFigures(
+    return shown_missing, NumberStatistics(
         mean=mean, deviation=deviation, median=quantiles["0.5"], quantiles=quantiles, histogram=bars if starts else []
     )
 

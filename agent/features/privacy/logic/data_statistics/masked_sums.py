@@ -42,7 +42,7 @@ from agent.wire.statistics_messages import (
     ColumnShape,
     ColumnSums,
     DataSums,
-    MaskedSumsWanted,
+    MaskedSumsRequest,
     Part,
     Shapes,
     StatisticsCohort,
@@ -162,7 +162,7 @@ class OwnSums:
                 raise Refused("a key of the sum is not signed by a site that it knows")
         self._cohort = cohort
 
-    def masked_row(self, wanted: MaskedSumsWanted) -> bytes:
+    def masked_row(self, wanted: MaskedSumsRequest) -> bytes:
         """Return this site's part of a sum. Masks are bound to all that the row depends on, so no mask is used twice.
 
         Raises:
@@ -178,7 +178,7 @@ class OwnSums:
         masks = (mask for place, mask in enumerate(site.masks()) if place != site.place)
         return masked(row, masks, Stream.FIGURES)
 
-    def _numbers(self, layout: Layout, wanted: MaskedSumsWanted) -> Iterator[int]:
+    def _numbers(self, layout: Layout, wanted: MaskedSumsRequest) -> Iterator[int]:
         place = wanted.cohort.keys.index(self.offer.key)
         own = [
             self._columns[slot.shape.mark] if place in slot.places else ColumnSums("", "", 0, (0,) * slot.shape.classes)
@@ -207,7 +207,7 @@ class CohortTotal:
         lists = tuple(dict.fromkeys(offer.shapes for offer in offers))
         cohort = StatisticsCohort(tuple(offer.key for offer in offers), lists)
         self._layout = Layout(cohort)
-        self.wanted: MaskedSumsWanted | None = MaskedSumsWanted(
+        self.wanted: MaskedSumsRequest | None = MaskedSumsRequest(
             request_digest(request), cohort, 0, self._layout.first_parts
         )
         """The next call; None when the total is complete."""

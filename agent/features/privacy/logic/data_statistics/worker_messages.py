@@ -19,7 +19,7 @@ class SumsRequest(Struct):
     allowed: tuple[str, ...]
     """The columns that the operator allows; ``*``: all."""
     request: Annotated[str, AtMost(REQUEST_CHARS_MAX)]
-    """As in ``StatisticsWanted``."""
+    """As in ``StatisticsOfferRequest``."""
     memory_bytes: Counter = 0
     """Limit of the process's private memory; 0: none."""
 

@@ -57,10 +57,10 @@ from agent.wire.mesh_calls import Declined, Offer, Reply
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.secure_sum_messages import (
     MaskedVector,
-    MaskWanted,
+    MaskRequest,
     SharesReleased,
-    SharesWanted,
-    SignatureWanted,
+    SharesRequest,
+    SignatureRequest,
     SumCall,
     SumCohort,
     SumKey,
@@ -269,14 +269,14 @@ class SumCollection(SumCollector):
         job, cohort, tally = self._job.id, self._cohort, self._step.tally
         call: SumCall
         if tally is None:
-            call = MaskWanted(job, cohort)
+            call = MaskRequest(job, cohort)
         elif len(signatures := self._signatures()) < cohort.threshold or (
             # If a signer was revoked meanwhile, the others need one more.
             one.signature is None and one.failures
         ):
-            call = SignatureWanted(job, cohort, self._survivors, tally)
+            call = SignatureRequest(job, cohort, self._survivors, tally)
         else:
-            call = SharesWanted(job, cohort, self._survivors, tally, signatures)
+            call = SharesRequest(job, cohort, self._survivors, tally, signatures)
         one.state = "asked"
 
         def answered(reply: Reply | None, at: float) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from agent.features.privacy.logic.rounds.participant_count import ParticipantCount
-from agent.features.privacy.logic.secure_sums.agreement import SumMember, Terms, is_signed_key
+from agent.features.privacy.logic.secure_sums.agreement import CohortRequirements, SumMember, is_signed_key
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, SiteId
 from agent.logic.federation.rounds.sampling import sample_round
@@ -38,10 +38,10 @@ from agent.wire.mesh_calls import Declined, Reply
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import (
     MaskedVector,
-    MaskWanted,
+    MaskRequest,
     SharesReleased,
-    SharesWanted,
-    SignatureWanted,
+    SharesRequest,
+    SignatureRequest,
     SumCall,
     SumKey,
     SumRefused,
@@ -53,10 +53,10 @@ UNWANTED_MAX = 8
 MOVED_ON = Declined("not the sum that is open, as far as is known here")
 
 
-def terms_of(job: Job) -> Terms:
+def terms_of(job: Job) -> CohortRequirements:
     """What every sum of the job has to meet. With regions, the whole job's only sum is that of the final metrics."""
     privacy = job.privacy
-    return Terms(
+    return CohortRequirements(
         job.id,
         privacy.colluders,
         job.region_sites_min if job.regions else job.sites_min,
@@ -101,7 +101,7 @@ class SumContribution(SiteSums):
         """
         self.gave_up_on = gave_up_on
         self._count = ParticipantCount(env, gave_up_on, self._resume_waiting_calls)
-        self._uncounted: list[tuple[SiteId, MaskWanted, Then]] = []
+        self._uncounted: list[tuple[SiteId, MaskRequest, Then]] = []
         """Calls that wait for the count."""
         self._job, self._me, self._outbox, self._context = env
         self._boot_epoch, self._sources, self._look = boot_epoch, sources, look
@@ -111,7 +111,7 @@ class SumContribution(SiteSums):
         self._value: JobValue | None = None
         self._is_over = self._is_barred = False
         self._masking, self._opening = _Work(), _Work()
-        self._wanted: SharesWanted | None = None
+        self._wanted: SharesRequest | None = None
         """What ``_opening`` is for."""
         self._tally: Digest | None = None
         self._is_fetching = False
@@ -219,9 +219,9 @@ class SumContribution(SiteSums):
         if value is None or sender != value.aggregator or not is_open:
             self._look(now)
             then(MOVED_ON, now)
-        elif isinstance(call, MaskWanted):
+        elif isinstance(call, MaskRequest):
             self._mask(sender, call, then, now)
-        elif isinstance(call, SignatureWanted):
+        elif isinstance(call, SignatureRequest):
             reply = self._member.sign(call.cohort, call.survivors)
             self._save()
             if isinstance(reply, SurvivorsSigned) and self._wanted is None:
@@ -235,7 +235,7 @@ class SumContribution(SiteSums):
         for sender, call, then in calls:
             self.called(sender, call, then, now)
 
-    def _mask(self, sender: SiteId, call: MaskWanted, then: Then, now: float) -> None:
+    def _mask(self, sender: SiteId, call: MaskRequest, then: Then, now: float) -> None:
         work, cohort = self._masking, call.cohort
         if reason := self._context.refusal(self._job):
             then(Declined(reason[:400]), now)
@@ -262,7 +262,7 @@ class SumContribution(SiteSums):
             work.token = self._outbox.number()
             self._outbox.emit(Mask(work.token, self._job, call.cohort, self._member.key))
 
-    def _release(self, call: SharesWanted, then: Then, now: float) -> None:
+    def _release(self, call: SharesRequest, then: Then, now: float) -> None:
         objection = self._member.release(call.cohort, call.survivors, call.signatures)
         self._save()
         if (reply := objection or self._opening.reply) is not None:

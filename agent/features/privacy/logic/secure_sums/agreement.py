@@ -22,7 +22,7 @@ from agent.features.privacy.logic.secure_sums.metric_rows import RoundKey
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.signer_interface import Signer
-from agent.logic.federation.state.sum_memory import BASES_MAX, OTHER_TERMS, OwnVector, Pledge, SumMemory, UsedBase
+from agent.logic.federation.state.sum_memory import BASES_MAX, OTHER_TERMS, JoinedCohort, OwnVector, SumMemory, UsedBase
 from agent.wire.mesh_calls import Declined
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.secure_sum_messages import SumCohort, SumKey, SumRefused, Survivors, SurvivorsSigned
@@ -33,7 +33,7 @@ REPEATED = "it was in a sum of the same parameters, from which a second one coul
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class CohortRequirements:
     """What a site requires of every cohort; it knows them from the job, not from the collector."""
 
     name: str
@@ -106,7 +106,7 @@ def signers(
 class SumMember:
     """One site's part in the secure sums that share a name, round after round."""
 
-    def __init__(self, me: SiteId, signer: Signer, terms: Terms, memory: SumMemory) -> None:
+    def __init__(self, me: SiteId, signer: Signer, terms: CohortRequirements, memory: SumMemory) -> None:
         """``memory``: what was last made durable."""
         self._me, self._signer, self._terms, self.memory = me, signer, terms, memory
         self.recoveries = 0
@@ -119,7 +119,7 @@ class SumMember:
     def leave(self) -> None:
         """Take no more part in an open sum: this site may have forgotten what it has agreed to."""
         pledge = self.memory.pledge
-        left = None if pledge is None else Pledge(pledge.round, b"", b"")
+        left = None if pledge is None else JoinedCohort(pledge.round, b"", b"")
         self.memory = replace(self.memory, vector=None, pledge=left)
 
     def offer(self) -> SumKey:
@@ -148,7 +148,7 @@ class SumMember:
         ``is_gone`` tells whether a site is revoked or retired, so that its certificate will never come.
         ``survivors_min``: what the sum needs because more sites take part than the cohort has.
         """
-        if not isinstance(pledge := self._pledge(cohort), Pledge):
+        if not isinstance(pledge := self._pledge(cohort), JoinedCohort):
             return pledge
         if len(cohort.keys) < survivors_min:
             return SumRefused(
@@ -168,7 +168,7 @@ class SumMember:
         self._promise(cohort, replace(pledge, may_mask=True))
         return None
 
-    def _promise(self, cohort: SumCohort, pledge: Pledge) -> None:
+    def _promise(self, cohort: SumCohort, pledge: JoinedCohort) -> None:
         used, before = self.memory.used, self._used(cohort)
         if before is None or not before.survivors:
             signed = _short_hash(*pledge.survivors) if pledge.survivors else b""
@@ -180,7 +180,7 @@ class SumMember:
         base = _short_hash(cohort.base)
         return next((entry for entry in self.memory.used if entry.base == base), None)
 
-    def _pledge(self, cohort: SumCohort) -> Pledge | SumRefused:
+    def _pledge(self, cohort: SumCohort) -> JoinedCohort | SumRefused:
         """The pledge that this site has made for the cohort, or can make."""
         pledge, vector = self.memory.pledge, self.memory.vector
         if pledge is not None and pledge.cohort == _hash(cohort):
@@ -192,7 +192,7 @@ class SumMember:
             return SumRefused("it does not have the key that the cohort names")
         used = self._used(cohort)
         all_again = len(cohort.keys) if used is not None and used.survivors else 0
-        return Pledge(cohort.round, _hash(cohort), own.key, survivors_min=all_again)
+        return JoinedCohort(cohort.round, _hash(cohort), own.key, survivors_min=all_again)
 
     def _spent(self, cohort: SumCohort) -> SumRefused | None:
         pledge = self.memory.pledge
@@ -235,7 +235,7 @@ class SumMember:
             return SumRefused("the survivors are not sites of the cohort, each once and in order")
         if len(survivors) < cohort.survivors_min:
             return SumRefused(f"a sum needs at least {cohort.survivors_min} survivors")
-        if not isinstance(pledge := self._pledge(cohort), Pledge):
+        if not isinstance(pledge := self._pledge(cohort), JoinedCohort):
             return pledge
         if len(survivors) < pledge.survivors_min:
             return SumRefused(f"a sum needs at least {pledge.survivors_min} survivors")
@@ -243,7 +243,7 @@ class SumMember:
             return objection
         return SurvivorsSigned(self._me, self._signer.sign(_of_survivors(cohort, survivors)))
 
-    def _bind(self, cohort: SumCohort, pledge: Pledge, survivors: Survivors) -> SumRefused | None:
+    def _bind(self, cohort: SumCohort, pledge: JoinedCohort, survivors: Survivors) -> SumRefused | None:
         if pledge.survivors not in ((), survivors):
             return SumRefused("it has signed another set of survivors")
         self._promise(cohort, replace(pledge, survivors=survivors))

@@ -50,7 +50,7 @@ def round_key(public: bytes, metrics: Metrics, counts: MetricCounts | None, term
     return RoundKey(public, tuple(names[:NAMES_MAX]), classes, terms)
 
 
-class Figures:
+class MetricLayout:
     """The layout of one cohort's rows."""
 
     def __init__(self, keys: Sequence[RoundKey], holders_min: int) -> None:

@@ -15,7 +15,7 @@ from torch import nn
 
 from agent.features.privacy.workers.training.dp_sgd import Loss, loss_of_row
 from agent.foundation.errors import AtollError
-from agent.logic.training.trainer_messages import AttemptFailed, RowTrialReply
+from agent.logic.training.trainer_messages import AttemptFailed, RowDryRunReply
 from agent.wire.catalog_documents import Job
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.samples import count_samples
@@ -46,7 +46,7 @@ class _LossFinder:
         raise _Stopped
 
 
-class RowTrial:
+class RowDryRun:
     """One job's code and the rows that it would train on."""
 
     def __init__(self, job: Job, code: JobCode, model: nn.Module, table: ColumnTable, checkpoint: Path) -> None:
@@ -61,7 +61,7 @@ class RowTrial:
         self._error: AtollError | None = None
         self._left_out = 0
 
-    def run(self, rows_max: int) -> RowTrialReply:
+    def run(self, rows_max: int) -> RowDryRunReply:
         """Try up to so many rows. Raises what ``train`` does before it asks for gradients."""
         table = self._table
         rows = SystemRandom().sample(range(table.count), min(rows_max, table.count))
@@ -128,7 +128,7 @@ class RowTrial:
         assert self._train is not None, "the callers check it"
         self._train(self._model, data, **site_arguments(self._train, self._checkpoint, 1) | self._code.arguments)
 
-    def _reply(self, tried: int, failed: int) -> RowTrialReply:
+    def _reply(self, tried: int, failed: int) -> RowDryRunReply:
         fault = getattr(self._error, "fault", None)
         cause = getattr(self._error, "summary", "")
         if fault is not None:
@@ -137,6 +137,6 @@ class RowTrial:
         table = self._table
         unlisted = sum(table.unlisted_cells.values())
         columns = ", ".join(map(repr, table.unlisted_cells))[:TEXT_CHARS_MAX]
-        return RowTrialReply(
+        return RowDryRunReply(
             table.count, tried, failed, self._left_out, unlisted, cause[:TEXT_CHARS_MAX], example, columns
         )

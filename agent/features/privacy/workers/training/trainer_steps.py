@@ -13,11 +13,11 @@ from agent.features.privacy.workers.training.clipped_gradients import unchanged
 from agent.features.privacy.workers.training.dp_sgd import PrivateData, train_privately
 from agent.features.privacy.workers.training.model_check import check_model
 from agent.features.privacy.workers.training.row_counts import count_predicted_rows, count_rows
-from agent.features.privacy.workers.training.row_dry_run import RowTrial
+from agent.features.privacy.workers.training.row_dry_run import RowDryRun
 from agent.features.privacy.workers.training.row_samples import RowSamples
 from agent.features.privacy.workers.training.synthetic_tables import made_up_tables
 from agent.logic.bundles.code_bundle import CodeBundle
-from agent.logic.training.trainer_messages import RowTrialReply, ShardRequest, TrainRequest
+from agent.logic.training.trainer_messages import RowDryRunReply, ShardRequest, TrainRequest
 from agent.wire.catalog_documents import Job, Privacy
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.data.column_table import ColumnTable
@@ -106,6 +106,6 @@ class TrainerSteps(PrivateSteps):
 
     def try_rows(
         self, job: Job, code: JobCode, model: nn.Module, table: ColumnTable, checkpoint: Path, rows_max: int
-    ) -> RowTrialReply:
+    ) -> RowDryRunReply:
         """See ``PrivateSteps``."""
-        return RowTrial(job, code, model, table, checkpoint).run(rows_max)
+        return RowDryRun(job, code, model, table, checkpoint).run(rows_max)

@@ -32,7 +32,7 @@ from agent.features.streams.drivers.mqtt_client import (
     tls_context,
     unreachable,
 )
-from agent.features.streams.settings.sections import SinkPart
+from agent.features.streams.settings.sections import SinkSection
 from agent.features.streams.settings.sink_addresses import PLACEHOLDER, sink_url, topic_of
 from agent.features.streams.workers.sinks.mqtt_status import DEFAULT_TOPIC, LEFT_OVER_MAX, Statuses, StatusTopics
 from agent.foundation.errors import AtollError, Busy, ConfigError, Refused
@@ -53,7 +53,7 @@ _log = logging.getLogger("atoll.sinks")
 class MqttSink:
     """Publishes each event as one message."""
 
-    def __init__(self, url: str, part: SinkPart, proxy: Proxy | None, site: str, former_name: str = "") -> None:
+    def __init__(self, url: str, part: SinkSection, proxy: Proxy | None, site: str, former_name: str = "") -> None:
         self.host, self._topic = urlsplit(url).hostname or "", topic_of(url)
         self._part, self._proxy, self._is_reached = part, proxy, False
         self.sent = 0
@@ -151,7 +151,7 @@ class MqttSink:
 class WebhookSink:
     """Posts each batch as ``{"events": [...]}``, and follows no redirect."""
 
-    def __init__(self, url: str, part: SinkPart, proxy: Proxy | None) -> None:
+    def __init__(self, url: str, part: SinkSection, proxy: Proxy | None) -> None:
         found = urlsplit(url)
         is_tls = found.scheme == "https"
         self.host, self._part, self._proxy = found.hostname or "", part, proxy
@@ -205,7 +205,7 @@ class WebhookSink:
         self._http.close()
 
 
-def connect(part: SinkPart, proxy: Proxy | None, site: str = "", former_name: str = "") -> MqttSink | WebhookSink:
+def connect(part: SinkSection, proxy: Proxy | None, site: str = "", former_name: str = "") -> MqttSink | WebhookSink:
     """Connect to a sink. This and ``send`` raise an ``AtollError`` that says what is wrong, without any secret."""
     url = part.url or _secret(part.url_file).strip()
     if problem := sink_url(url):
@@ -224,7 +224,7 @@ def allowed_addresses(addresses: Sequence[str], *, is_public: bool) -> list[str]
     )
 
 
-def _dial(part: SinkPart, proxy: Proxy | None, host: str, port: int) -> socket.socket:
+def _dial(part: SinkSection, proxy: Proxy | None, host: str, port: int) -> socket.socket:
     if part.public and proxy is not None and proxy.is_for(host):
         connection = proxy.connect(host, port, TIMEOUT_S)
         connection.settimeout(TIMEOUT_S)

@@ -24,7 +24,7 @@ from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.state_files import read_state_file, replace_file, require_type
 from agent.features.streams.drivers.outbox import BATCH_EVENTS_MAX, BYTES_MAX, Event, LabelledStream, Outbox
-from agent.features.streams.settings.sections import SinkPart
+from agent.features.streams.settings.sections import SinkSection
 from agent.features.streams.workers.sinks.connections import MqttSink, WebhookSink, connect
 from agent.features.streams.workers.sinks.mqtt_status import SourceStatus, Statuses
 from agent.foundation.backoff import Backoff
@@ -54,7 +54,7 @@ Ts = TypeVarTuple("Ts")
 class _Sender:
     """One sink's connection, which only its thread uses, and how delivery goes."""
 
-    def __init__(self, part: SinkPart, proxy: Proxy | None, name_file: Path) -> None:
+    def __init__(self, part: SinkSection, proxy: Proxy | None, name_file: Path) -> None:
         """``name_file`` has the site's name under which the broker has last got a status."""
         self.part, self.proxy, self._name_file = part, proxy, name_file
         self.is_withdrawn = False
@@ -115,7 +115,7 @@ class Delivery:
         self._status_events: dict[tuple[str, str], tuple[SourceStatus, float]] = {}
         """The last status that has become an event, and when."""
 
-    def configure(self, sinks: Mapping[str, SinkPart], proxy: Proxy | None, *, has_streams: bool = True) -> None:
+    def configure(self, sinks: Mapping[str, SinkSection], proxy: Proxy | None, *, has_streams: bool = True) -> None:
         """Deliver to these sinks from now on. Events wait for a name, so they follow a changed address."""
         same = {
             name: kept for name, kept in self._senders.items() if (kept.part, kept.proxy) == (sinks.get(name), proxy)
@@ -399,7 +399,7 @@ class Delivery:
         self._losses[code] = monotonic_s(), evidence, remedy
 
 
-def _status_place(part: SinkPart) -> object:
+def _status_place(part: SinkSection) -> object:
     return part.url, part.url_file, part.status_topic, part.public
 
 

@@ -22,7 +22,7 @@ from agent.drivers.system.python_command import code_path, module_command
 from agent.features.streams.logic.image_size import PIXELS_MAX
 from agent.features.streams.logic.source_spec import Fault, SourceError
 from agent.features.streams.workers.sources import faults
-from agent.features.streams.workers.sources.messages import MESSAGES, DecodeFile, Ended, Proceed, Report, Want
+from agent.features.streams.workers.sources.messages import MESSAGES, DecodeFile, Ended, FrameDemand, Proceed, Report
 from agent.features.streams.workers.sources.source import Frame, Source
 from agent.foundation.errors import Busy, RemoteFault
 
@@ -91,7 +91,7 @@ class Decoder:
 
     def __init__(self, source: Source, child: Child, memory: int) -> None:
         self.child, self._source, self._memory = child, source, memory
-        self._wants: tuple[Want, ...] | None = None
+        self._wants: tuple[FrameDemand, ...] | None = None
         self._proceed()
 
     async def take(self, report: Report, file: str = "") -> None:
@@ -121,7 +121,7 @@ class Decoder:
 
     def _proceed(self) -> None:
         readers = self._source.readers.items()
-        wants = tuple(Want(number, source.fps, source.is_gated, source.fit) for number, source in readers)
+        wants = tuple(FrameDemand(number, source.fps, source.is_gated, source.fit) for number, source in readers)
         self.child.send(Proceed(None if wants == self._wants else wants))
         self._wants = wants
 

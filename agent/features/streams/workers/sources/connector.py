@@ -28,7 +28,15 @@ from agent.features.streams.logic.source_spec import Fault, SourceError, source_
 from agent.features.streams.workers.sources import faults
 from agent.features.streams.workers.sources.camera_access import TIMEOUT_S, authorities_file
 from agent.features.streams.workers.sources.http_camera import Body, HttpCamera, flv_pictures
-from agent.features.streams.workers.sources.messages import HOLD_UNTIL, MESSAGES, Batch, Coded, Connect, Format, receive
+from agent.features.streams.workers.sources.messages import (
+    HOLD_UNTIL,
+    MESSAGES,
+    Batch,
+    Connect,
+    EncodedFrame,
+    Format,
+    receive,
+)
 from agent.features.streams.workers.sources.rtsp_relay import relayed
 from agent.workers.sandbox.sandbox import confine
 
@@ -138,7 +146,7 @@ class _DecoderLink:
         self._due_at = self._requested_at = 0.0
 
     def forward(self, video: Iterator[Format | AccessUnit], *, may_hold: bool = True) -> None:
-        held: list[Coded] = []
+        held: list[EncodedFrame] = []
         skipped = 0
         for unit in video:
             if isinstance(unit, Format):
@@ -148,7 +156,7 @@ class _DecoderLink:
             if not held:
                 self._hear(0)
             size, now = len(unit.data), monotonic_s()
-            held.append(Coded(unit.data if size <= PICTURE_BYTES_MAX else b"", unit.is_key, now))
+            held.append(EncodedFrame(unit.data if size <= PICTURE_BYTES_MAX else b"", unit.is_key, now))
             is_early = now < min(self._due_at, held[0].arrived_at + HOLD_S_MAX)
             if may_hold and is_early and len(held) <= HELD_MAX and size <= HELD_BYTES_MAX:
                 continue

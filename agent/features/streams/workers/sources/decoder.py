@@ -17,21 +17,21 @@ import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.clock import monotonic_s
-from agent.features.streams.logic.image_size import PIXELS_MAX, Fit
+from agent.features.streams.logic.image_size import PIXELS_MAX, SizeRequirement
 from agent.features.streams.logic.motion_gate import MotionGate
 from agent.features.streams.workers.sources import faults
 from agent.features.streams.workers.sources.decoding import IntactFrames
 from agent.features.streams.workers.sources.file_probe import probe_picture, probe_video
-from agent.features.streams.workers.sources.framing import Picture, watched_patches
+from agent.features.streams.workers.sources.framing import FramedImage, watched_patches
 from agent.features.streams.workers.sources.messages import (
     HOLD_UNTIL,
     MESSAGES,
     DecodeFile,
     Ended,
     Format,
+    FrameDemand,
     ProbeFile,
     Report,
-    Want,
     receive,
 )
 from agent.foundation.errors import RemoteFault
@@ -58,7 +58,7 @@ _FILE_OPTIONS: Final = {
 class _Reader:
     """A stream's own rate and motion gate."""
 
-    want: Want
+    want: FrameDemand
     gate: MotionGate
     slot_at: float = -math.inf
 
@@ -95,8 +95,8 @@ class Output:
         if at < self.due_at:
             return
         self.wait_for_worker()
-        picture, still = Picture(frame, self._framing, float(pixel_aspect or 1)), []
-        takers: dict[Fit | None, list[_Reader]] = {}
+        picture, still = FramedImage(frame, self._framing, float(pixel_aspect or 1)), []
+        takers: dict[SizeRequirement | None, list[_Reader]] = {}
         for number, reader in self._readers.items():
             if at >= reader.due_at:
                 period_s = 1 / reader.want.fps
@@ -117,7 +117,7 @@ class Output:
         if still:
             self.report(still=tuple(still))
 
-    def _write(self, picture: Picture, fit: Fit | None) -> dict[str, Any]:
+    def _write(self, picture: FramedImage, fit: SizeRequirement | None) -> dict[str, Any]:
         """Write a frame to shared memory; return its fields of the report."""
         self.wait_for_worker()
         (width, height), is_planar = picture.size(fit), fit is not None and fit.is_planar
@@ -148,7 +148,7 @@ class Output:
                 self._readers = {want.reader: self._reader_for(want) for want in wants}
                 self._update_due_at()
 
-    def _reader_for(self, want: Want) -> _Reader:
+    def _reader_for(self, want: FrameDemand) -> _Reader:
         if known := self._readers.get(want.reader):
             return _Reader(want, known.gate, known.slot_at)
         # Readers with one rate take the same frames, which are then scaled once. Slow ones do not wait for that.

@@ -10,7 +10,7 @@ import numpy as np
 from av.video.reformatter import VideoReformatter
 from numpy.typing import NDArray
 
-from agent.features.streams.logic.image_size import Fit, Size, picture_size
+from agent.features.streams.logic.image_size import Size, SizeRequirement, picture_size
 from agent.features.streams.logic.motion_gate import COLUMNS, ROWS
 from agent.features.streams.logic.source_spec import Framing
 
@@ -22,7 +22,7 @@ _TURNS: Final = {1: [("transpose", "clock")], 2: [("vflip", ""), ("hflip", "")],
 _MASK_DETAIL: Final = 8
 
 
-class Picture:
+class FramedImage:
     """A frame as its source's settings show it."""
 
     def __init__(self, frame: av.VideoFrame, framing: Framing, pixel_aspect: float) -> None:
@@ -48,7 +48,7 @@ class Picture:
             self._patches = _converted(self._frame, (COLUMNS, ROWS), "gray").to_ndarray()
         return self._patches
 
-    def size(self, fit: Fit | None) -> Size:
+    def size(self, fit: SizeRequirement | None) -> Size:
         """Return the size for a model."""
         return picture_size(*self._size, self._width_max, fit)
 

@@ -23,7 +23,7 @@ STOP_S_MAX: Final = 2.0
 _FILES: Final = ("password_file", "ca_file", "certificate_file", "key_file")
 
 
-class Keeper(Protocol):
+class InboxPersistence(Protocol):
     """Makes an inbox and its session outlast the process."""
 
     async def save(self, *, is_durable: bool = False) -> None:
@@ -46,7 +46,7 @@ class Watcher(Protocol):
 class Intake:
     """Without a keeper, its sessions end with their connections."""
 
-    def __init__(self, inbox: Inbox, keeper: Keeper | None = None) -> None:
+    def __init__(self, inbox: Inbox, keeper: InboxPersistence | None = None) -> None:
         self.inbox = inbox
         self.watchers: list[Watcher] = []
         self._keeper = keeper
@@ -74,7 +74,7 @@ class Intake:
         raise SourceError(Fault("unreachable", "its address has changed", "it connects again by itself"))
 
     async def save(self, *, is_durable: bool = False) -> None:
-        """See ``Keeper.save``."""
+        """See ``InboxPersistence.save``."""
         if self._keeper:
             await self._keeper.save(is_durable=is_durable)
 

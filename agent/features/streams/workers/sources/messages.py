@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final
 
 from agent.drivers.processes.blocking_channel import FRAME_BYTES_MAX, BlockingChannel
 from agent.features.streams.logic.access_units import PICTURE_BYTES_MAX
-from agent.features.streams.logic.image_size import Fit
+from agent.features.streams.logic.image_size import SizeRequirement
 from agent.features.streams.logic.source_spec import Fault, Framing
 from agent.wire.messagepack_codec import AtMost, Range, Tagged
 
@@ -38,7 +38,7 @@ class Format:
 
 
 @dataclass(frozen=True, slots=True)
-class Coded:
+class EncodedFrame:
     """A picture on its way to the decoder."""
 
     data: Annotated[bytes, AtMost(PICTURE_BYTES_MAX)]
@@ -51,7 +51,7 @@ class Coded:
 class Batch:
     """Pictures in the order of their arrival. The decoder answers with ``HOLD_UNTIL``."""
 
-    pictures: tuple[Coded, ...]
+    pictures: tuple[EncodedFrame, ...]
     skipped: Count
     """Pictures before them that the decoder had no room for."""
 
@@ -118,20 +118,20 @@ class Report:
 
 
 @dataclass(frozen=True, slots=True)
-class Want:
+class FrameDemand:
     """The frames that one reader of a source wants."""
 
     reader: Count
     fps: float
     is_gated: bool
-    fit: Fit | None
+    fit: SizeRequirement | None
 
 
 @dataclass(frozen=True, slots=True)
 class Proceed:
     """Answers a report: the shared memory is free again."""
 
-    wants: tuple[Want, ...] | None = None
+    wants: tuple[FrameDemand, ...] | None = None
     """None if they have not changed."""
 
 

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.streams.logic.frozen_sensors import FrozenSensors
-from agent.features.streams.logic.image_size import Fit
+from agent.features.streams.logic.image_size import SizeRequirement
 from agent.features.streams.logic.late_answers import LateAnswers
 from agent.features.streams.logic.liveness import Devices
 from agent.features.streams.logic.losses import Losses
@@ -126,7 +126,7 @@ class Source:
         self.spec, self.fps, self.is_gated = spec, spec.fps, spec.is_gated
         self.counts, self.codec = Counts(), ""
         self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
-        self.fit: Fit | None = None
+        self.fit: SizeRequirement | None = None
         """What the model needs of a frame; None for the full picture."""
         self.playback: FilePlayback | None = None
         self.after_file: Callable[[str], Awaitable[None]] | None = None

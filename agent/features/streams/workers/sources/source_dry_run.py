@@ -15,7 +15,7 @@ import psutil
 
 from agent.drivers.processes.blocking_channel import exit_with_parent
 from agent.drivers.system.clock import monotonic_s
-from agent.features.streams.logic.answers import SourceFault, SourceTrial
+from agent.features.streams.logic.answers import SourceDryRun, SourceFault
 from agent.features.streams.logic.source_spec import Fault, Framing, SourceSpec
 from agent.features.streams.workers.sources.opening import open_source
 from agent.features.streams.workers.sources.sensor_dry_run import ROWS_SHOWN, tried_rows
@@ -28,11 +28,11 @@ Shapes = dict[str, list[list[float]]]
 
 async def _try(
     spec: SourceSpec, seconds: float, lines: Shapes, zones: Shapes, streams: list[dict[str, Any]]
-) -> SourceTrial:
+) -> SourceDryRun:
     async with open_source(spec) as source:
         item = await _first(source, max(FIRST_S, seconds))
         if isinstance(item, Fault):
-            return SourceTrial(fault=SourceFault(**asdict(item)), message=source.last_message.decode(errors="replace"))
+            return SourceDryRun(fault=SourceFault(**asdict(item)), message=source.last_message.decode(errors="replace"))
         readings = deque([item] if isinstance(item, Reading) else [], ROWS_SHOWN)
         began_at, cpu_s, received = monotonic_s(), _cpu_s(), source.counts.received
         with contextlib.suppress(TimeoutError):
@@ -41,9 +41,9 @@ async def _try(
                     item = later
                     readings += [item] if isinstance(item, Reading) else []
         if source.fault:
-            return SourceTrial(fault=SourceFault(**asdict(source.fault)))
+            return SourceDryRun(fault=SourceFault(**asdict(source.fault)))
         taken_s = monotonic_s() - began_at
-        found = SourceTrial(
+        found = SourceDryRun(
             codec=source.codec,
             rate_per_s=round((source.counts.received - received) / taken_s, 1),
             cpu_percent=round(100 * (_cpu_s() - cpu_s) / taken_s, 1),
@@ -52,7 +52,7 @@ async def _try(
     if isinstance(item, Reading):
         found.topic = item.topic
         found.reading = item.values
-        return SourceTrial.merge(found, await tried_rows(spec, readings, streams))
+        return SourceDryRun.merge(found, await tried_rows(spec, readings, streams))
     jpeg = base64.b64encode(with_shapes(item, lines, zones, spec.framing.motion_masks).jpeg()).decode()
     found.width = item.pixels.shape[1]
     found.height = item.pixels.shape[0]

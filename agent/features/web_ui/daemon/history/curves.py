@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from functools import reduce
 
 from agent.features.web_ui.drivers.history_file import Period
-from agent.features.web_ui.logic.answers import CurveFigures, RequestSums, SiteSums, SiteTotal
+from agent.features.web_ui.logic.answers import CurveMetrics, RequestSums, SiteSums, SiteTotal
 from agent.wire.history_points import NO_REQUESTS, Curve, Point, Requests, highest
 
 RATE_MS_MIN = 5000
@@ -86,14 +86,14 @@ class Curves:
         site = SiteSums(name=name, clock_ahead_s=ahead_s, received=None if is_withheld else received)
         self._totals.append(SiteTotal.merge(site, _WITHHELD if is_withheld else _sums(own)))
 
-    def result(self) -> CurveFigures:
+    def result(self) -> CurveMetrics:
         """The curves, with None where nothing is known."""
         figures: dict[str, Mapping[int, float | None]] = {**self._figures, "sites": self._recording}
         for origin, requests in (("own", self._own), ("received", self._received)):
             for key, figure in _OF_REQUESTS.items():
                 figures[f"{origin}_{key}"] = {at: figure(counts) for at, counts in requests.items()}
         shown = self._starts[:-1] if self._is_early and len(self._totals) > 1 else self._starts
-        return CurveFigures(
+        return CurveMetrics(
             first_at=self._starts[0],
             step_s=self._period.step_s,
             curves={key: [_short(series.get(at)) for at in shown] for key, series in figures.items()},

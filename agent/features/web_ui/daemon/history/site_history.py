@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from agent.daemon.api.data_provenance import NO_DATA, RECIPIENT, Origins
 from agent.daemon.api.json_bodies import Json
-from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.findings import Audience, Finding
 from agent.drivers.system.clock import wall_s
 from agent.features.web_ui.daemon.history.machine_readings import Reading
 from agent.features.web_ui.drivers.history_file import PERIODS, HistoryFile, Period, Steps
@@ -162,4 +162,4 @@ class SiteHistory:
         """Whether the history is written."""
         if (fault := self._fault) is None:
             return Finding("history", "ok", f"written every {WRITE_EVERY_S / 60:.0f} minutes")
-        return Finding("history", "problem", f"{fault.what}: {fault.why}", fault.mend, readers=~Reader.STATUS)
+        return Finding("history", "problem", f"{fault.what}: {fault.why}", fault.mend, readers=~Audience.STATUS)

@@ -71,7 +71,7 @@ class Session:
 
 
 @dataclass(frozen=True, slots=True)
-class KeptSession:
+class StoredSession:
     """A session between two runs of the agent."""
 
     digest: bytes
@@ -85,12 +85,12 @@ class KeptSession:
 
 
 @dataclass(frozen=True, slots=True)
-class KeptPage:
+class StoredPageState:
     """What the database keeps of the page between two runs of the agent."""
 
     port: int
     """Where ``atoll ui`` opened it; 0 if it did not."""
-    sessions: tuple[KeptSession, ...]
+    sessions: tuple[StoredSession, ...]
 
 
 class PageAuthentication:
@@ -209,17 +209,17 @@ class PageAuthentication:
         self._sessions.pop(_digest(secret), None)
 
     # --- restarts of the agent -------------------------------------------------------------------
-    def kept(self, now: float, wall: float) -> tuple[KeptSession, ...]:
+    def kept(self, now: float, wall: float) -> tuple[StoredSession, ...]:
         """The sessions, for ``resume`` after a restart; ``wall``: Unix time."""
         return tuple(
-            KeptSession(
+            StoredSession(
                 digest, session.address, wall + session.until - now, session.admin, session.link_of, session.dataset
             )
             for digest, session in self._sessions.items()
             if session.until > now
         )
 
-    def resume(self, kept: Sequence[KeptSession], now: float, wall: float) -> bool:
+    def resume(self, kept: Sequence[StoredSession], now: float, wall: float) -> bool:
         """Go on with these sessions; returns whether one began with a link."""
         for session in kept:
             left_s = session.ends_at - wall

@@ -29,7 +29,7 @@ from aiohttp import web
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.drivers.system.python_command import code_path, module_command
-from agent.features.web_ui.daemon.page.deployment_order import KEYS, SITES_FILE, UPLOADS, Order, read_order
+from agent.features.web_ui.daemon.page.deployment_order import KEYS, SITES_FILE, UPLOADS, DeploymentOrder, read_order
 from agent.features.web_ui.logic.answers import BegunPush, LatestPush, PushState
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
 from agent.wire.limits import REQUEST_DOCUMENTS_BYTES_MAX
@@ -59,7 +59,7 @@ _ESCAPE = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 class Deployment:
     """One run of the command."""
 
-    def __init__(self, order: Order, settings: SiteSettings) -> None:
+    def __init__(self, order: DeploymentOrder, settings: SiteSettings) -> None:
         """Begin to wait for the files."""
         self.id, self._order = secrets.token_hex(8), order
         self._folder, self._socket = settings.deploy_dir, settings.admin_socket
@@ -242,7 +242,7 @@ class PageDeployments:
         self._settings = settings
         self._latest: Deployment | None = None
 
-    def begin(self, order: Order) -> Deployment:
+    def begin(self, order: DeploymentOrder) -> Deployment:
         """Raises ``Busy`` while another one runs, or if the disk lacks room for the files."""
         if self._latest is not None and not self._latest.task.done():
             raise Busy(f"this site is deploying {self._latest.as_json().name}", mend="wait for its end, or cancel it")

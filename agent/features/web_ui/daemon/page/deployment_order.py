@@ -37,7 +37,7 @@ _HUB = re.compile(r"hf:[\x21-\x7e]{3,250}")
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class DeploymentOrder:
     """Paths are relative to the folder in which the command runs."""
 
     name: str
@@ -47,7 +47,7 @@ class Order:
     arguments: tuple[str, ...]
 
 
-def read_order(body: Mapping[str, Any]) -> Order:
+def read_order(body: Mapping[str, Any]) -> DeploymentOrder:
     """Check a request with ``KEYS``. No value can name a file of this machine, or be taken for an option.
 
     Raises:
@@ -78,7 +78,7 @@ def read_order(body: Mapping[str, Any]) -> Order:
         arguments.append("--yes")
     if body.get("reset_options") is True:
         arguments.append("--reset-options")
-    return Order(name, files, sites, tuple(arguments))
+    return DeploymentOrder(name, files, sites, tuple(arguments))
 
 
 def _read_table_options(body: Mapping[str, Any], files: Mapping[str, int]) -> list[str]:

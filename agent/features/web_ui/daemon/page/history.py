@@ -30,7 +30,7 @@ from agent.features.web_ui.logic.answers import FleetHistory, HistoryProgress, H
 from agent.foundation.errors import AtollError, Busy, Malformed, NotFound, TooOld, Unreachable
 from agent.wire.history_points import Curve
 from agent.wire.messagepack_codec import unpack
-from agent.wire.question_types import History, HistoryWanted
+from agent.wire.question_types import History, HistoryRequest
 from agent.wire.questions import HISTORY, Question
 
 ASKED_AT_ONCE = 8
@@ -49,7 +49,7 @@ CURVE_BYTES_MAX = 256 << 10
 """Above the longest real answer; a longer one would only take the loop's time."""
 OLDER = "it runs an older version of Atoll, which keeps no history"
 
-Ask = Callable[[str, Question[HistoryWanted, History], HistoryWanted], Awaitable[History]]
+Ask = Callable[[str, Question[HistoryRequest, History], HistoryRequest], Awaitable[History]]
 """See ``SiteQuestions.ask``."""
 Names = Callable[[], Collection[str]]
 
@@ -84,7 +84,7 @@ class PageHistory:
             names = self._sites()
             if site and site not in names:
                 raise NotFound(f"no site is called {site!r:.80}", mend="atoll members lists them")
-            arguments: HistoryWanted = {"period": request.query.get("period", "hour"), "model": model}
+            arguments: HistoryRequest = {"period": request.query.get("period", "hour"), "model": model}
             kept.asking = asyncio.create_task(self._collect(kept, period, site, names, arguments))
             await asyncio.wait([kept.asking], timeout=WAIT_S)
         if not kept.body:
@@ -103,7 +103,7 @@ class PageHistory:
         return kept
 
     async def _collect(
-        self, kept: _Selection, period: Period, site: str, names: Collection[str], arguments: HistoryWanted
+        self, kept: _Selection, period: Period, site: str, names: Collection[str], arguments: HistoryRequest
     ) -> None:
         meant = [site] if site else sort_for_sample(names)
         asked = meant[:LISTED_MAX]

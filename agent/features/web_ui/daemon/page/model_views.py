@@ -25,7 +25,7 @@ from agent.features.web_ui.logic.model_answers import (
     ShownRollout,
     ShownVersion,
     SiteColumn,
-    SiteWithFigures,
+    SiteWithMetrics,
     VersionLine,
 )
 from agent.foundation.countries import folded
@@ -199,7 +199,7 @@ class PageModels:
         by_site = await self._requests.by_site(name, serving)
         for row in rows:
             row.states = Counter([place.state for place in row.sites])
-            listed = [SiteWithFigures.merge(place) for place in row.sites if place.name in serving]
+            listed = [SiteWithMetrics.merge(place) for place in row.sites if place.name in serving]
             key = f"{name}:{row.version}"
             for place in listed:
                 place.figures = by_site.answers.get(place.name, {}).get(key)

@@ -132,10 +132,10 @@ class AdminPage:
         await self._store.commit((Delete("meta", (PAGE_SESSIONS,)),))
         async with self._opening:
             access = await self._loaded()
-            from agent.features.web_ui.daemon.page.access import KeptPage  # noqa: PLC0415 - loaded by now
+            from agent.features.web_ui.daemon.page.access import StoredPageState  # noqa: PLC0415 - loaded by now
 
             try:
-                kept = unpack(KeptPage, stored)
+                kept = unpack(StoredPageState, stored)
             except Malformed as error:
                 _log.warning("people must sign in to the web UI again: %s", error)
                 return 0
@@ -172,9 +172,9 @@ class AdminPage:
         for server in self._servers:
             await server.close()
         if self._access is not None and (sessions := self._access.kept(_now(), wall_s())):
-            from agent.features.web_ui.daemon.page.access import KeptPage  # noqa: PLC0415 - loaded by now
+            from agent.features.web_ui.daemon.page.access import StoredPageState  # noqa: PLC0415 - loaded by now
 
-            kept = pack(KeptPage(port, sessions))
+            kept = pack(StoredPageState(port, sessions))
             await self._store.commit((Put("meta", {"key": PAGE_SESSIONS, "value": kept}),))
         if self._reports is not None:
             await self._reports.close()

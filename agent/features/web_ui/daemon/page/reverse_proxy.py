@@ -9,7 +9,7 @@ from typing import get_args
 from aiohttp import web
 from yarl import URL
 
-from agent.config.sections.people import PagePart
+from agent.config.sections.people import PageSection
 from agent.daemon.api.roles import Role
 from agent.foundation.errors import Refused
 
@@ -17,7 +17,7 @@ from agent.foundation.errors import Refused
 class ReverseProxy:
     """The proxy that ``[page]`` describes; with the default settings nobody is trusted."""
 
-    def __init__(self, settings: PagePart) -> None:
+    def __init__(self, settings: PageSection) -> None:
         """Looks up the proxy's account, which may block."""
         url = URL(settings.url)
         self.origin = str(url.origin()) if settings.url else ""

@@ -37,7 +37,7 @@ from aiohttp import web
 from aiohttp.hdrs import METH_GET, ORIGIN
 from aiohttp.typedefs import Handler
 
-from agent.config.sections.people import PagePart
+from agent.config.sections.people import PageSection
 from agent.daemon.api.data_provenance import itemized
 from agent.daemon.api.error_responses import error_body, failure
 from agent.daemon.api.json_bodies import answer, read_object
@@ -45,7 +45,7 @@ from agent.daemon.api.requester import REQUESTER, Requester
 from agent.daemon.api.roles import PageRoute, Role, View, may_use
 from agent.daemon.core.output_filtering import for_its_role
 from agent.daemon.core.remote_admin import REMOTE_ADMIN, RemoteAdmin
-from agent.drivers.network.tls_handshake_limits import HandshakeGate
+from agent.drivers.network.tls_handshake_limits import HandshakeLimiter
 from agent.features.web_ui.daemon.page.access import SESSION_S, PageAuthentication, Session, login_address
 from agent.features.web_ui.daemon.page.compression import packed
 from agent.features.web_ui.daemon.page.compression import response as compressed_response
@@ -162,7 +162,7 @@ class PageServer:
         self._connections = ConnectionLimits(CONNECTIONS_MAX)
         self._scheme = "http"
         self._runner: web.AppRunner
-        self._listening: asyncio.Server | HandshakeGate
+        self._listening: asyncio.Server | HandshakeLimiter
 
     @classmethod
     async def start(
@@ -175,7 +175,7 @@ class PageServer:
         about: AboutPage,
         views: Sequence[View] = (),
         names: Collection[str] = (),
-        settings: PagePart | None = None,
+        settings: PageSection | None = None,
         context: ssl.SSLContext | None = None,
     ) -> Self:
         """Listen at ``host``.
@@ -195,7 +195,7 @@ class PageServer:
         Raises:
             OSError: the address cannot be bound.
         """
-        proxy = await asyncio.to_thread(ReverseProxy, settings or PagePart())
+        proxy = await asyncio.to_thread(ReverseProxy, settings or PageSection())
         self = cls(access, await asyncio.to_thread(_read_files), about, names, views, proxy)
         self._scheme = "http" if context is None else "https"
         self._runner = web.AppRunner(
@@ -207,7 +207,7 @@ class PageServer:
                 loop = asyncio.get_running_loop()
                 self._listening = await loop.create_server(self._accept, host, port, backlog=BACKLOG)
             else:
-                self._listening = HandshakeGate(self._accept, context, is_for_all=True, is_rated=True)
+                self._listening = HandshakeLimiter(self._accept, context, is_for_all=True, is_rated=True)
                 self._listening.open(host, port)
         except BaseException:
             await self._runner.cleanup()
@@ -217,7 +217,7 @@ class PageServer:
     @property
     def port(self) -> int:
         """The port that is bound."""
-        if isinstance(self._listening, HandshakeGate):
+        if isinstance(self._listening, HandshakeLimiter):
             return self._listening.port
         return int(self._listening.sockets[0].getsockname()[1])
 
@@ -227,7 +227,7 @@ class PageServer:
 
     async def close(self) -> None:
         """Stop listening and end all streams."""
-        if isinstance(self._listening, HandshakeGate):
+        if isinstance(self._listening, HandshakeLimiter):
             await self._listening.close()
         else:
             self._listening.close()

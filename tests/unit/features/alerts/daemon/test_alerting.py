@@ -13,14 +13,14 @@ from agent.features.alerts.daemon.alerting import Alerting
 from agent.features.alerts.daemon.delivery import receiver
 from agent.features.alerts.logic.alerts import Alert, Cause, gone
 from agent.features.alerts.logic.messages import compose
-from agent.features.alerts.settings import AlertsPart, ReceiverPart
+from agent.features.alerts.settings import AlertsSection, ReceiverSection
 from agent.foundation.errors import Busy, Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.wire.messagepack_codec import pack
 from agent.wire.origin import Origin
 from tests.unit.virtual_time import until
 
-SETTINGS = AlertsPart(
+SETTINGS = AlertsSection(
     webhook="https://chat.example.com/hooks/secret",
     mail_to=("ops@example.com",),
     mail_server="mail.example.com:587",
@@ -188,7 +188,9 @@ async def test_a_site_without_settings_tells_through_one_that_has_them(tmp_path,
 
     monkeypatch.setattr(module, "send", send)
     stores = [await Store.open(tmp_path / name) for name in ("paris.db", "berlin.db")]
-    paris = await open_alerting(AlertsPart(after_s=0.0), mesh.site("paris"), stores[0], mesh.questions("paris"), causes)
+    paris = await open_alerting(
+        AlertsSection(after_s=0.0), mesh.site("paris"), stores[0], mesh.questions("paris"), causes
+    )
     await paris.look()
     assert waiting(paris) == [], "there is nobody to tell"
     assert paris.check().evidence == "sent to nobody"
@@ -263,11 +265,11 @@ async def test_a_message_that_waits_goes_to_the_receiver_of_new_settings(store, 
         return [DISK]
 
     monkeypatch.setattr(module, "send", send)
-    mesh, before = Mesh("berlin"), AlertsPart(webhook="https://chat.example.com", after_s=0.0)
+    mesh, before = Mesh("berlin"), AlertsSection(webhook="https://chat.example.com", after_s=0.0)
     site = await open_alerting(before, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     running = module.asyncio.create_task(site.run())
     await until(lambda: site.check().severity == "problem")
-    site.reconfigure(AlertsPart(receivers={"chat": ReceiverPart("slack")}))
+    site.reconfigure(AlertsSection(receivers={"chat": ReceiverSection("slack")}))
     await until(lambda: not waiting(site))
     assert sent == [(channel, "berlin: the disk fills up") for channel in ("webhook", "receiver chat")]
     assert (site.check().severity, site.check().evidence) == ("ok", "sent to chat (slack)")
@@ -277,7 +279,7 @@ async def test_a_message_that_waits_goes_to_the_receiver_of_new_settings(store, 
 
 async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took_over(tmp_path, monkeypatch):
     mesh, sites, stores, repeats = Mesh("berlin", "oslo"), {}, [], []
-    to_alertmanager = AlertsPart(after_s=0.0, receivers={"am": ReceiverPart("alertmanager")})
+    to_alertmanager = AlertsSection(after_s=0.0, receivers={"am": ReceiverSection("alertmanager")})
 
     async def send(_settings, _channel, _message, events, _proxy):
         repeats.append([(event["site"], event["key"], event["state"]) for event in events])
@@ -289,7 +291,7 @@ async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took
     monkeypatch.setattr(module, "send", send)
     for name in IDS:
         stores.append(await Store.open(tmp_path / f"{name}.db"))
-        settings = AlertsPart(after_s=0.0) if name == "paris" else to_alertmanager
+        settings = AlertsSection(after_s=0.0) if name == "paris" else to_alertmanager
         sites[name] = await open_alerting(settings, mesh.site(name), stores[-1], mesh.questions(name), causes)
         mesh.add(name, sites[name])
     paris, oslo = sites["paris"], sites["oslo"]
@@ -341,7 +343,7 @@ async def test_an_alert_about_data_passes_only_through_a_site_that_may_get_it(st
     causes = AsyncMock(return_value=[Cause("drift", "it drifts", "", origins=(origin,))])
     paris = await open_alerting(SETTINGS, mesh.site("paris"), store, questions, causes)
     await paris.look()
-    paris.reconfigure(AlertsPart())  # the message waits already
+    paris.reconfigure(AlertsSection())  # the message waits already
     await paris._hand_over(*paris._outbox.waiting)
     await paris._confirm()
     assert [call.args[0] for call in questions.ask.call_args_list] == 2 * deliverers

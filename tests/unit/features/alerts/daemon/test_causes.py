@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from agent.config.sections.site import SitePart
+from agent.config.sections.site import SiteSection
 from agent.config.settings import SiteSettings
-from agent.daemon.core.findings import Finding, Reader, for_each
+from agent.daemon.core.findings import Audience, Finding, for_each
 from agent.daemon.models.health import refused_models, rollout_checks
 from agent.daemon.trust.log_commands import AdminTrust
 from agent.drivers.database.store import Store
@@ -92,7 +92,7 @@ async def causes(tmp_path):
     store = await Store.open(tmp_path / "atoll.db")
     here = site()
 
-    def findings(reader: Reader) -> list[Finding]:
+    def findings(reader: Audience) -> list[Finding]:
         found = [
             Finding("clock", "ok", "+0 s"),
             *refused_models(here, {"double:2": "it crashes"}),
@@ -101,7 +101,7 @@ async def causes(tmp_path):
         return [finding for finding in found if reader in finding.readers]
 
     core: Any = SimpleNamespace(
-        settings=SiteSettings(site=SitePart(state_dir=tmp_path)),
+        settings=SiteSettings(site=SiteSection(state_dir=tmp_path)),
         site=here,
         store=store,
         hardware=SimpleNamespace(gpus=("0", "1")),

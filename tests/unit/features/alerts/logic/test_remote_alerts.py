@@ -2,19 +2,19 @@
 
 from agent.features.alerts.logic.alerts import SITES, Alert, Cause
 from agent.features.alerts.logic.messages import CAUSES_SHOWN, compose
-from agent.features.alerts.logic.remote_alerts import CONFIRMED_S, OVER_S, UNCONFIRMED_S, LastingAlerts
+from agent.features.alerts.logic.remote_alerts import CONFIRMED_S, OVER_S, UNCONFIRMED_S, RemoteAlerts
 
 
 def alert(key: str, *, is_open: bool = True) -> Alert:
     return Alert(Cause(key, "text", "fix", SITES), is_open, 1.0)
 
 
-def current(lasting: LastingAlerts, now: float) -> list[tuple[str, str, bool]]:
+def current(lasting: RemoteAlerts, now: float) -> list[tuple[str, str, bool]]:
     return [(site, alert.cause.key, alert.is_open) for site, alert in lasting.current(now)]
 
 
 def test_an_alert_lasts_until_it_is_over_or_no_longer_confirmed() -> None:
-    lasting = LastingAlerts()
+    lasting = RemoteAlerts()
     lasting.told("old", [alert("disk")], 0.0)
     lasting.told("new", [alert("disk"), alert("heat"), alert("clock")], 0.0)
     lasting.told("new", [alert("heat", is_open=False)], 0.0)
@@ -27,7 +27,7 @@ def test_an_alert_lasts_until_it_is_over_or_no_longer_confirmed() -> None:
 
 
 def test_one_site_cannot_fill_the_memory() -> None:
-    lasting = LastingAlerts()
+    lasting = RemoteAlerts()
     lasting.told("paris", [alert(str(number)) for number in range(500)], 0.0)
     assert len(current(lasting, 0.0)) == CAUSES_SHOWN
 

@@ -23,8 +23,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from agent.features.alerts.settings import ReceiverPart
-from agent.features.alerts.workers.alert_delivery import DeliveryResult, Order, deliver
+from agent.features.alerts.settings import ReceiverSection
+from agent.features.alerts.workers.alert_delivery import DeliveryRequest, DeliveryResult, deliver
 from agent.features.alerts.workers.alert_formats import Event
 
 EVIL = "a\nBcc: x@y.z\r\n\x1b[2Jß"
@@ -70,11 +70,11 @@ def hook() -> Iterator[str]:
 
 
 def posted(url: str, secret: str = "") -> DeliveryResult:
-    return deliver(Order("webhook", asdict(ReceiverPart(url=url, key_file=secret)), MESSAGE))
+    return deliver(DeliveryRequest("webhook", asdict(ReceiverSection(url=url, key_file=secret)), MESSAGE))
 
 
 def received(events: Sequence[Any] = (), **settings: Any) -> DeliveryResult:
-    return deliver(Order("receiver chat", asdict(ReceiverPart(**settings)), MESSAGE, events))
+    return deliver(DeliveryRequest("receiver chat", asdict(ReceiverSection(**settings)), MESSAGE, events))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -228,7 +228,7 @@ def test_a_mail_is_plain_text_whatever_its_texts_contain(
 ) -> None:
     box, settings = mailbox
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert.pem"))
-    assert deliver(Order("mail", settings, MESSAGE)) == DeliveryResult(is_delivered=True)
+    assert deliver(DeliveryRequest("mail", settings, MESSAGE)) == DeliveryResult(is_delivered=True)
     [envelope] = box.got
     assert envelope.rcpt_tos == ["ops@example.com", "more@example.com"]
     mail = email.message_from_bytes(envelope.content, policy=email.policy.default)
@@ -241,7 +241,7 @@ def test_a_mail_is_plain_text_whatever_its_texts_contain(
 def test_a_password_may_have_any_letters(
     mailbox: tuple[Mailbox, dict[str, Any]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    order = Order("mail", mailbox[1], MESSAGE)
+    order = DeliveryRequest("mail", mailbox[1], MESSAGE)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert.pem"))
     (tmp_path / "password").write_bytes("süß €\n".encode())
     assert deliver(order) == DeliveryResult(is_delivered=True)
@@ -255,7 +255,7 @@ def test_what_the_mail_server_refuses_is_explained(
     box, settings = mailbox
 
     def told(**changes: Any) -> DeliveryResult:
-        return deliver(Order("mail", {**settings, **changes}, MESSAGE))
+        return deliver(DeliveryRequest("mail", {**settings, **changes}, MESSAGE))
 
     assert "certificate of the mail server is not trusted" in told().problem
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert.pem"))

@@ -12,7 +12,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.routing.text_length import TextOutline
 from agent.logic.serving.error_responses import OverLimit, QuotaUsedUp
 from agent.wire.documents.application import ApplicationEntry
-from agent.wire.limit_messages import CoordinatorUnheard
+from agent.wire.limit_messages import CoordinatorUnreachable
 from tests.unit.gateway.local_coordinator import admit, connect_coordinator
 
 WRITER = SimpleNamespace(name="writer", kind=SimpleNamespace(takes_text=True))
@@ -220,7 +220,7 @@ async def test_a_waiting_request_is_admitted_without_a_grant(limits, event):
     if event == "the limit is withdrawn":
         limits.set_entries({})
     elif event == "the coordinator is unheard":
-        limits.receive(CoordinatorUnheard(("shop",)))
+        limits.receive(CoordinatorUnreachable(("shop",)))
     assert (permit.wait is None) == (event != "no answer comes")
     await limits.wait_for_slot(permit, NEVER)
     limits.set_entries(make_entries(requests_at_once=1))

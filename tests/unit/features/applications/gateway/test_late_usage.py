@@ -9,7 +9,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.features.applications.gateway.late_usage import LateUsage
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.core.stopped_work import Spent, StoppedAttempt
+from agent.gateway.core.stopped_work import SpentUsage, StoppedAttempt
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.error_responses import OverLimit
 from agent.wire.documents.application import ApplicationEntry
@@ -66,7 +66,7 @@ async def test_a_run_that_goes_on_after_its_client_has_left_keeps_its_place(site
         outcome.stopped_attempts.append(StoppedAttempt("r", model.name, "hub", monotonic_s(), lambda: end))
         raise asyncio.CancelledError
     assert not site.has_place()
-    end.set_result(Spent())
+    end.set_result(SpentUsage())
     await asyncio.gather(*site.late._billing)
     assert site.has_place()
 

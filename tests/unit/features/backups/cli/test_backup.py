@@ -23,7 +23,7 @@ from agent.daemon.state import stores
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for
 from agent.drivers.system import age_encryption, keystore
-from agent.drivers.system.tensor_meaning_files import TensorMemory, locate_memory, read_memory, write_memory
+from agent.drivers.system.tensor_meaning_files import StoredTensorMeaning, locate_memory, read_memory, write_memory
 from agent.features.backups.cli import backup, backup_file
 from agent.features.learning.drivers.sample_store import Sample, SampleStore
 from agent.features.streams.drivers.totals_store import Batch, TotalsStore
@@ -314,8 +314,8 @@ def test_a_database_with_a_broken_page_is_not_backed_up(founded, bare, tmp_path,
 
 def test_the_meanings_of_tensors_come_back_unless_the_machine_has_intact_ones(founded, bare, tmp_path, secret):
     lost, damaged, changed = (locate_memory(load(founded).tensors_dir, model) for model in "abc")
-    earlier = TensorMemory(1, {"column": "age"})
-    later = TensorMemory(2, {"column": "mass"})
+    earlier = StoredTensorMeaning(1, {"column": "age"})
+    later = StoredTensorMeaning(2, {"column": "mass"})
     for path in (lost, damaged, changed):
         write_memory(path, earlier)
     lost.with_name(f".{lost.name}.new").touch()

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from agent.features.demand.logic.events import Answered, Called, GiveUp, Respond, Send, Take
+from agent.features.demand.logic.events import Answered, Called, EvictReplica, LoadReplica, Respond, Send
 from agent.features.demand.logic.explanation import explain
 from agent.foundation.state_machine_interface import Woke
 from agent.wire import placement_messages as wire
@@ -23,12 +23,12 @@ def draw_call(pick, sites):
     referral = wire.Referral(name, pick(LABELS), pick(COUNTS), pick(AMOUNTS), pick(AMOUNTS), pick(BOOLEANS))
     claim = wire.Claim(name, stage, pick(AMOUNTS), pick(AMOUNTS), pick(BOOLEANS), pick(BOOLEANS), pick([None, *sites]))
     rows = pick(range(3))
-    wanted = wire.CopyWanted(name, pick(BOOLEANS), pick(BOOLEANS))
-    return pick([wire.DemandReferred((referral,) * rows), wire.CopyClaims((claim,) * rows), wanted])
+    wanted = wire.ReplicaRequest(name, pick(BOOLEANS), pick(BOOLEANS))
+    return pick([wire.DemandReferred((referral,) * rows), wire.ReplicaClaims((claim,) * rows), wanted])
 
 
 def draw_reply(pick):
-    answer = wire.CopyAnswer(pick(["accepted", "later", "never", "full"]), "x" * wire.REASON_CHARS_MAX)
+    answer = wire.ReplicaReply(pick(["accepted", "later", "never", "full"]), "x" * wire.REASON_CHARS_MAX)
     verdicts = wire.ClaimVerdicts((pick(["yes", "wait", "no"]),) * pick(range(3)))
     return pick([None, answer, verdicts, wire.ModelsDeclined(MODELS)])
 
@@ -62,9 +62,9 @@ def test_extreme_but_valid_messages_get_valid_answers(seed, site_name):
                     check_wire_limits(effect.message)
                 case Respond():
                     check_wire_limits(effect.reply)
-                case Take():
+                case LoadReplica():
                     site.ready.add(effect.model)
-                case GiveUp():
+                case EvictReplica():
                     site.ready.remove(effect.model)
                 case _:
                     check_wire_limits(effect)
@@ -81,7 +81,7 @@ def test_claims_for_many_models_are_split_into_messages_that_fit():
 def test_a_site_that_is_excluded_gives_up_even_the_last_copy_at_once():
     site = Fleet([core()], only=model()).named["core"]
     site.excluded.add("only")
-    assert site.machine.step(Woke(), 0.0) == [GiveUp("only", "the deployment does not select it")]
+    assert site.machine.step(Woke(), 0.0) == [EvictReplica("only", "the deployment does not select it")]
 
 
 def test_a_site_whose_memory_shrinks_gives_up_its_least_useful_copy():
@@ -91,4 +91,4 @@ def test_a_site_whose_memory_shrinks_gives_up_its_least_useful_copy():
     fleet.run(30)
     site = fleet.named["tower"]
     site.room_bytes = 100 * MB
-    assert site.machine.step(Woke(), 32.0) == [GiveUp("quiet", "this site has too little memory for it")]
+    assert site.machine.step(Woke(), 32.0) == [EvictReplica("quiet", "this site has too little memory for it")]

@@ -21,7 +21,7 @@ from agent.wire.catalog_documents import Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage
 from agent.wire.mesh_calls import Declined
-from agent.wire.placement_messages import CopyClaims, DemandCounted, ModelCounts, NoHostFound
+from agent.wire.placement_messages import DemandCounted, ModelCounts, NoHostFound, ReplicaClaims
 from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model, remembered
 
 ON_REQUEST = replace(deployment(), replicas=1, replicas_min=0, replicas_max=3, idle_s=10.0)
@@ -397,5 +397,5 @@ def test_a_site_without_the_machine_declines_a_copy():
     world.run(10)
     assert serving(world) == set()
     assert not any(known.follows_demand for known in known_models(first.site))
-    effects = first.site.step(CallReceived(7, other.site.me, CopyClaims(())), world.now)
+    effects = first.site.step(CallReceived(7, other.site.me, ReplicaClaims(())), world.now)
     assert effects == [SendReply(7, Declined("this site does not scale models with demand"))]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.features.demand.logic.replica_count import PROMISE_S, CopyCount
+from agent.features.demand.logic.replica_count import PROMISE_S, ReplicaCount
 from agent.wire.placement_messages import Claim
 
 
@@ -11,14 +11,14 @@ def claim(stage, per_s, **options):
 
 
 def count_with_one_copy(**options):
-    count = CopyCount(lambda _label, _site: True)
+    count = ReplicaCount(lambda _label, _site: True)
     count.follow({b"old"}, 1, 0.0)
     count.judge(b"old", claim("ready", 10, **options), 0.0)
     return count
 
 
 def test_a_promised_copy_counts_until_its_site_falls_silent():
-    count = CopyCount(lambda _label, _site: True)
+    count = ReplicaCount(lambda _label, _site: True)
     count.follow(set(), 1, 0.0)
     assert count.judge(b"first", claim("wanted", 1), 0.0) == "yes"
     assert count.judge(b"second", claim("wanted", 100), 1.0) == "wait"
@@ -50,7 +50,7 @@ def test_a_replaced_copy_stays_until_the_new_one_is_ready():
 
 
 def test_of_too_many_copies_none_goes_before_the_others_are_measured():
-    count = CopyCount(lambda _label, _site: True)
+    count = ReplicaCount(lambda _label, _site: True)
     count.follow({b"busy", b"idle"}, 1, 0.0)
     count.judge(b"idle", claim("ready", 0, is_new=True), 6.0)
     assert count.judge(b"busy", claim("ready", 5), 7.0) == "wait"
@@ -64,7 +64,7 @@ def test_a_request_gets_a_successor_for_a_new_copy_whose_site_has_fallen_silent(
 
 
 def test_a_request_waits_while_the_coordinator_has_not_heard_from_the_only_copy():
-    count = CopyCount(lambda _label, _site: True)
+    count = ReplicaCount(lambda _label, _site: True)
     count.follow({b"silent"}, 1, 0.0)
     assert count.judge(b"new", claim("awaited", 1), 60.0) == "wait"
 

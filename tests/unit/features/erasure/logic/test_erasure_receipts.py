@@ -15,7 +15,7 @@ from agent.foundation.errors import Malformed, Refused
 from agent.logic.identity.certificates import cluster_id, issue_site, make_issuer, make_root, site_id
 from agent.logic.identity.claims import Claims
 from agent.wire.erasure_messages import Order, Roster, SearchTerms, Statement
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import CertificateChain
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 ROOT = make_root(os.urandom, NOW)
@@ -32,7 +32,9 @@ class Signer:
         self.claims = Claims(
             CLUSTER, name, "eu", "edge", "DE", (), self.gossip.public_key().public_bytes_raw(), replaces
         )
-        self.passport = Passport((issue_site(ISSUER, self.key.public_key(), self.claims, NOW), ISSUER.certificate))
+        self.passport = CertificateChain(
+            (issue_site(ISSUER, self.key.public_key(), self.claims, NOW), ISSUER.certificate)
+        )
 
     def state(self, ordered, state, at=2.0):
         return orders.sign_statement(Statement(orders.order_id(ordered.order), at, state), self.key.sign, self.passport)

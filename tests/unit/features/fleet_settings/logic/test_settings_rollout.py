@@ -428,7 +428,7 @@ def test_a_limit_that_the_admin_has_set_holds_a_change_until_it_is_measured_or_w
 
 @pytest.mark.parametrize(("run_s", "is_orderly"), [(10, True), (22, False)])
 def test_a_shop_that_is_often_switched_off_completes_its_observation(run_s, is_orderly, monkeypatch):
-    monkeypatch.setattr("agent.logic.upgrades.release_rollout.ReleasePart.STORE_EVERY_S_MIN", 20.0)
+    monkeypatch.setattr("agent.logic.upgrades.release_rollout.ReleaseRollout.STORE_EVERY_S_MIN", 20.0)
     fleet = Fleet(SHOP)
     fleet.publish(FEW_SLOTS, terms=f"rollout.observe_s = {5.2 * run_s}\n")
     fleet.run(70, lambda: fleet.having("trying"))

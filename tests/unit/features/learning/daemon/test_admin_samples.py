@@ -7,8 +7,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from agent.config.sections.datasets import DatasetPart
-from agent.config.sections.site import SitePart
+from agent.config.sections.datasets import DatasetSection
+from agent.config.sections.site import SiteSection
 from agent.config.settings import SiteSettings
 from agent.daemon.api.requester import Requester
 from agent.daemon.audit.access_log import AccessLog
@@ -28,7 +28,7 @@ def found():
 
 
 def served(folder, answers, writes=None):
-    settings = SiteSettings(site=SitePart(state_dir=folder), datasets={"door": DatasetPart(collect="people")})
+    settings = SiteSettings(site=SiteSection(state_dir=folder), datasets={"door": DatasetSection(collect="people")})
     core = MagicMock(settings=settings, trainers=AsyncMock(), forget_readings=AsyncMock(), notes=NOTES)
     worker = Mock(
         abandoned=(),
@@ -79,7 +79,9 @@ async def served_with_rows(folder):
     """Yield a client, the worker's data set with one visit of the patient Secret, and the audit log's ``write``."""
     site, write = Site(folder / "samples/d", person="patient", samples_per_day=1_000_000), AsyncMock()
     await visit(site, "visit-of-Secret", {"patient": "Secret", "age": 61}, is_labelled=False)
-    settings = SiteSettings(site=SitePart(state_dir=folder), datasets={"d": DatasetPart(collect="m", person="patient")})
+    settings = SiteSettings(
+        site=SiteSection(state_dir=folder), datasets={"d": DatasetSection(collect="m", person="patient")}
+    )
     core, inner, outer = (
         MagicMock(settings=settings, trainers=AsyncMock(), forget_readings=AsyncMock(), notes=NOTES),
         web.Application(),

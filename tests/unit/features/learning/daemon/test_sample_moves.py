@@ -3,20 +3,20 @@
 import sqlite3
 from contextlib import closing
 
-from agent.config.sections.datasets import DatasetPart
-from agent.config.sections.site import SitePart
+from agent.config.sections.datasets import DatasetSection
+from agent.config.sections.site import SiteSection
 from agent.config.settings import SiteSettings
 from agent.features.learning.daemon.sample_moves import delete_samples, plan_samples
 from agent.features.learning.drivers.sample_store import Sample, SampleStore
 from agent.features.streams.daemon.stream_stores import former_file_lists
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers.stream_run import source_spec
 from agent.wire.origin import Origin
 
 
 def site(folder, residency=(), **sources):
-    datasets = {"kept": DatasetPart(collect="m", residency=residency)}
-    return SiteSettings(site=SitePart(state_dir=folder), datasets=datasets, sources=sources)
+    datasets = {"kept": DatasetSection(collect="m", residency=residency)}
+    return SiteSettings(site=SiteSection(state_dir=folder), datasets=datasets, sources=sources)
 
 
 def add(folder, text, *origins, source=""):
@@ -56,7 +56,7 @@ def test_samples_of_an_earlier_release_need_a_residency_of_their_data_set_or_sou
 
 
 def test_only_present_sources_keep_the_names_of_their_files(tmp_path):
-    settings = site(tmp_path, ward=SourcePart(url="/srv/frames"))
+    settings = site(tmp_path, ward=SourceSection(url="/srv/frames"))
     settings.streams_dir.mkdir()
     (file := tmp_path / source_spec("falls", "ward", settings).state_file).touch()
     assert (former_file_lists(settings, ["falls"]), former_file_lists(site(tmp_path), ["falls"])) == ([], [file])

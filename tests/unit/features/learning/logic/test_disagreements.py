@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from agent.features.learning.logic.disagreements import Repeats, gain
+from agent.features.learning.logic.disagreements import SeenDisagreements, gain
 
 
 def boxes(*lefts, label="person"):
@@ -30,7 +30,7 @@ def test_the_answer_with_fewer_errors_wins(served, candidate, label, expected):
 
 
 def test_a_parked_car_counts_once_while_the_scene_changes():
-    repeats, rng = Repeats(), Random(1)
+    repeats, rng = SeenDisagreements(), Random(1)
     counted = [repeats.admit(rng.randbytes(1024), "door", boxes(x), boxes(x, 500 + x % 3)) for x in range(0, 400, 20)]
     assert counted == [True] + [False] * 19
     assert repeats.admit(rng.randbytes(1024), "yard", [], boxes(500))
@@ -38,7 +38,7 @@ def test_a_parked_car_counts_once_while_the_scene_changes():
 
 @pytest.mark.parametrize("contrast", [20, 200])
 def test_noise_does_not_make_a_picture_new_but_a_small_object_does(contrast):
-    repeats, rng = Repeats(), Random(1)
+    repeats, rng = SeenDisagreements(), Random(1)
     scene = [0, *(rng.randrange(contrast) for _ in range(1023))]
     assert repeats.admit(bytes(scene), "", "a", "b")
     assert not repeats.admit(bytes(number + rng.randrange(3) for number in scene), "", "a", "b")

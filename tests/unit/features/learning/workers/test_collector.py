@@ -15,7 +15,7 @@ from agent.features.learning.logic.learning_messages import TappedRequest
 from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.feedback import RecentRequests, take_feedback
-from agent.features.learning.workers.images import Picture
+from agent.features.learning.workers.images import RequestImage
 from agent.features.learning.workers.observations import Observation, read_observations
 from agent.features.learning.workers.teacher import Teacher
 from agent.foundation.errors import Busy, ConfigError, UsageError
@@ -46,7 +46,7 @@ def rows(*numbers, name="r"):
 def picture(seed):
     pixels = np.random.default_rng(seed).integers(0, 256, (300, 300, 3), np.uint8)
     request = TappedRequest(f"p{seed}", "app", "m", "1", pixels.tobytes(), b"")
-    return [Observation(request, 0, Picture(pixels), Result(None, "no", 0.9), at=wall_s())]
+    return [Observation(request, 0, RequestImage(pixels), Result(None, "no", 0.9), at=wall_s())]
 
 
 async def label(collector, seen, *labels):

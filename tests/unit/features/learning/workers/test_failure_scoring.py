@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from agent.drivers.system.clock import wall_s
-from agent.features.learning.logic.learning_messages import Candidate, TappedRequest, Watched
+from agent.features.learning.logic.learning_messages import Candidate, TappedRequest, WatchedVersions
 from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers import candidate_checks
 from agent.features.learning.workers.collector import Collector
@@ -35,7 +35,7 @@ VERSIONS = {
 class Room:
     def __init__(self, folder):
         self.folder, self.random, self.hour, self.later_s, self.collector = folder, Random(0), 0, 0, None
-        self.watched, self.terms = Watched("d", "m:supplier"), TERMS
+        self.watched, self.terms = WatchedVersions("d", "m:supplier"), TERMS
         self.restart()
 
     def restart(self):
@@ -146,9 +146,9 @@ async def test_the_labels_that_prove_a_candidate_start_no_cycle_before_it_serves
     await room.log(*["ice"] * 20)
     assert (await room.compare())["verdict"] == Comparison.BETTER
     assert room.for_jobs() == 0
-    room.watched = Watched("d", "m:supplier", is_switching=True)
+    room.watched = WatchedVersions("d", "m:supplier", is_switching=True)
     assert room.for_jobs() == 0
-    room.watched = Watched("d", "m:both")
+    room.watched = WatchedVersions("d", "m:both")
     assert room.for_jobs() == 160
 
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.drivers.datasets.labelled_residency import is_outdated
 from agent.drivers.system.clock import wall_s
 from agent.features.learning.logic.learning_messages import TappedRequest
@@ -55,7 +55,7 @@ async def test_jobs_group_by_the_key_but_cannot_learn_from_it(tmp_path):
     site = Site(tmp_path, person="Patient")
     await visit(site, "a", *({"patient": number % 20, "age": number % 20} for number in range(60)))
     written(site.collector)
-    data = DatasetPart(tmp_path / "labelled", collect="m", person="Patient", holdout=0.3).local_data()
+    data = DatasetSection(tmp_path / "labelled", collect="m", person="Patient", holdout=0.3).local_data()
     trained, held = read_local_data(data, {}, group_column="patient")
     assert [*trained] == ["age", "label"]
     assert {*trained["age"].tolist()}.isdisjoint(held["age"].tolist())

@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 
 from agent.drivers.system.clock import wall_s
-from agent.features.learning.logic.learning_messages import Candidate, TappedRequest, Watched
+from agent.features.learning.logic.learning_messages import Candidate, TappedRequest, WatchedVersions
 from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
-from agent.features.learning.workers.images import Picture
+from agent.features.learning.workers.images import RequestImage
 from agent.features.learning.workers.monitor import RESULTS_MAX, Monitor
 from agent.features.learning.workers.observations import Observation
 from agent.features.learning.workers.shadow import QUIET_S, UNLABELLED_MAX
@@ -19,17 +19,17 @@ from agent.wire.internal.collected_data import CollectionTerms
 from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin
 
-COMPARING, IDLE = Watched("d", "m:200", Candidate("m", "100", "200", "holder")), Watched("d", "m:200")
+COMPARING, IDLE = WatchedVersions("d", "m:200", Candidate("m", "100", "200", "holder")), WatchedVersions("d", "m:200")
 INPUTS = {}
 
 
 def result(given, version, confidence=0.9):
-    value = given.pixels().mean() if isinstance(given, Picture) else given["x"]
+    value = given.pixels().mean() if isinstance(given, RequestImage) else given["x"]
     return Result(None, "high" if value > version else "low", confidence)
 
 
 def seen(given, source="", at=None, confidence=0.9):
-    given, name = given if isinstance(given, Picture) else {"x": given}, str(len(INPUTS))
+    given, name = given if isinstance(given, RequestImage) else {"x": given}, str(len(INPUTS))
     INPUTS[name] = given
     request = TappedRequest(name, "app", "m", "200", name.encode(), b"", source=source)
     return Observation(request, 0, given, result(given, 200, confidence), at=at or wall_s())
@@ -189,7 +189,7 @@ async def test_the_previous_version_is_judged_by_later_labels_beside_a_new_candi
     await rig.feed_back(traffic(100))
     await rig.send()
     previous = Candidate("m", "200", "100", "back", is_previous=True)
-    rig.restart(Watched("d", "m:100", Candidate("m", "99", "100", "next"), previous=previous))
+    rig.restart(WatchedVersions("d", "m:100", Candidate("m", "99", "100", "next"), previous=previous))
     await rig.feed_back(traffic(100, 1), high_from)
     rig.restart(rig.watched)
     await rig.send()
@@ -226,10 +226,10 @@ async def test_days_on_which_the_site_was_closed_do_not_count_against_a_candidat
 
 async def test_similar_pictures_and_neighbouring_frames_count_once(rig):
     one, *others = np.random.default_rng(0).integers(0, 250, (4, 32, 32, 3), np.uint8)
-    assert (await rig.send(Picture(one), Picture(one + 1)))["unlabelled"] == 1
+    assert (await rig.send(RequestImage(one), RequestImage(one + 1)))["unlabelled"] == 1
     rig.restart()
-    assert (await rig.send(Picture(one + 2)))["unlabelled"] == 1
-    assert (await rig.send(*map(Picture, others), source="door"))["unlabelled"] == 2
+    assert (await rig.send(RequestImage(one + 2)))["unlabelled"] == 1
+    assert (await rig.send(*map(RequestImage, others), source="door"))["unlabelled"] == 2
 
 
 @pytest.mark.parametrize(
@@ -263,7 +263,7 @@ def test_drift_raises_the_sampling_rate_until_another_version_serves(rig):
     assert not rig.collector.is_boosted
     rig.restart(IDLE)
     assert rig.collector.is_boosted
-    rig.monitor.follow(Watched("d", "m:100"), wall_s())
+    rig.monitor.follow(WatchedVersions("d", "m:100"), wall_s())
     assert not rig.collector.is_boosted
 
 

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from agent.features.learning.logic.learning_messages import TappedRequest
-from agent.features.learning.workers.images import Picture
+from agent.features.learning.workers.images import RequestImage
 from agent.features.learning.workers.observations import read_observations
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_interface import language_signature
@@ -42,7 +42,7 @@ def test_each_file_of_a_list_is_a_picture() -> None:
 
     answers = [[{"label": label, "score": 0.9}] for label in ("cat", "dog")]
     found = observed(answer, answers, image=[b64encode(data).decode() for data in (b"a", b"b")])
-    assert [(type(given), label) for given, label in found] == [(Picture, "cat"), (Picture, "dog")]
+    assert [(type(given), label) for given, label in found] == [(RequestImage, "cat"), (RequestImage, "dog")]
 
 
 def test_an_array_of_any_shape_is_one_row() -> None:

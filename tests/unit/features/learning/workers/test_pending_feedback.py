@@ -14,7 +14,7 @@ from agent.drivers.system.clock import wall_s
 from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.feedback import take_feedback
-from agent.features.learning.workers.images import Picture
+from agent.features.learning.workers.images import RequestImage
 from agent.features.learning.workers.logged_periods import LoggedPeriod, remember_periods
 from agent.features.learning.workers.pending_feedback import RecentRequests, settle, wait_on_disk
 from agent.features.learning.workers.sample_routes import SampleRoutes
@@ -287,7 +287,7 @@ async def test_the_request_of_a_picture_is_kept_only_without_exif_data(tmp_path,
     exif, file = Image.Exif(), io.BytesIO()
     exif[0x013B] = "Ada"
     Image.new("RGB", (8, 8)).save(file, kind, **({"exif": exif} if has_exif else {}))
-    seen = replace(picture(0)[0], input=Picture(file.getvalue(), is_trusted=True))
+    seen = replace(picture(0)[0], input=RequestImage(file.getvalue(), is_trusted=True))
     assert ((await Site(tmp_path).collector.prepared(seen, "random")).request is None) == has_exif
 
 

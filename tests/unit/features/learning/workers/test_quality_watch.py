@@ -6,7 +6,7 @@ import orjson
 import pytest
 
 from agent.features.learning.drivers.sample_store import Sample
-from agent.features.learning.logic.learning_messages import TappedRequest, Watched
+from agent.features.learning.logic.learning_messages import TappedRequest, WatchedVersions
 from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.observations import Observation
@@ -37,7 +37,7 @@ class Rig:
         self.watch.observe([Observation(request, 0, {}, Result(None, label), at=self.at(day)) for label in answers])
 
     def look(self, day, serving="m:1", metric=""):
-        self.watch.follow(Watched("d", serving, metric=metric), self.at(day))
+        self.watch.follow(WatchedVersions("d", serving, metric=metric), self.at(day))
         return orjson.loads(orjson.dumps(self.watch.details()))
 
     def collapse(self, labeller="person"):

@@ -3,14 +3,14 @@
 from functools import partial
 
 from agent.cli.doctor.findings import fine, guarded
-from agent.config.sections.serving import UpstreamPart
+from agent.config.sections.serving import UpstreamSection
 from agent.features.model_servers.cli.upstream_checks import upstream_finding
 from tests.unit.drivers.small_model_server import SmallModelServer
 
 
 def test_the_models_of_a_server_are_named_and_why_it_cannot_be_reached() -> None:
     with SmallModelServer("llama3.2:3b") as small:
-        part = UpstreamPart(small.url)
+        part = UpstreamSection(small.url)
         assert upstream_finding("a", part) == fine(f"{small.url} has llama3.2:3b")
     found = guarded("a", partial(upstream_finding, "a", part))
     assert (found.ok, "cannot be reached: Connection refused" in found.evidence) == (False, True)
@@ -18,14 +18,14 @@ def test_the_models_of_a_server_are_named_and_why_it_cannot_be_reached() -> None
 
 def test_a_server_whose_key_only_the_agent_has_is_not_asked() -> None:
     with SmallModelServer("llama3.2:3b") as small:
-        found = upstream_finding("a", UpstreamPart(small.url, key_variable="ATOLL_TEST_NO_KEY"))
+        found = upstream_finding("a", UpstreamSection(small.url, key_variable="ATOLL_TEST_NO_KEY"))
     assert (found.ok, "needs $ATOLL_TEST_NO_KEY" in found.evidence) == (True, True)
 
 
 def test_a_server_that_is_down_while_another_answers_is_advice() -> None:
     with SmallModelServer("a") as up:
         with SmallModelServer("a") as down:
-            part = UpstreamPart(up.url, more_urls=(down.url,))
+            part = UpstreamSection(up.url, more_urls=(down.url,))
         found = upstream_finding("a", part)
     assert (found.ok, bool(found.mend)) == (True, True)
     assert f"{up.url} has a; the model server at {down.url} cannot be reached" in found.evidence

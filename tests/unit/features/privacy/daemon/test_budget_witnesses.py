@@ -6,16 +6,16 @@ from types import SimpleNamespace
 import orjson
 import pytest
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.features.privacy.daemon.budget_witnesses import BudgetWitnesses
 from agent.features.privacy.logic.budget.accountant import gaussian, noise_for
 from agent.foundation.errors import NotFound, Refused, Unreachable
 from agent.foundation.ids import short
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.wire.capability_levels import OWN_LEVEL
 from tests.unit.daemon.played_ledgers import PlayedStore, played_ledgers
 
-COST = gaussian(noise_for(1.0, PrivacyFloor().delta))
+COST = gaussian(noise_for(1.0, MinimumPrivacy().delta))
 
 
 class Machine:
@@ -29,7 +29,9 @@ class Machine:
         self.lose_database()
 
     def lose_database(self):
-        self.ledgers = played_ledgers({self.dataset: DatasetPart(Path("/d"), privacy=PrivacyFloor(epsilon_total=9.0))})
+        self.ledgers = played_ledgers(
+            {self.dataset: DatasetSection(Path("/d"), privacy=MinimumPrivacy(epsilon_total=9.0))}
+        )
         self.witness = BudgetWitnesses(self, PlayedStore(), self.ledgers, self)
 
     def members(self):

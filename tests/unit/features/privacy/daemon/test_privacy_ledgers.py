@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.daemon.core.ledger_interface import Pay
 from agent.daemon.core.startup_state_loading import mark_restored, raise_boot_epoch
 from agent.drivers.database.store import Store
@@ -22,7 +22,7 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import UsageError
 from agent.logic.federation.state.region import regional
 from agent.logic.training.ledger_rows import ACCOUNT_KEY
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
 from agent.wire.catalog_documents import Job, Privacy, Region
 from agent.wire.mesh_calls import MetricCounts
@@ -30,7 +30,7 @@ from tests.unit.daemon.played_ledgers import PlayedStore, played_ledgers
 from tests.unit.daemon.sites_for_outside import JOB
 
 ME = bytes(32)
-DATASETS = {"d": DatasetPart(Path("/d"), privacy=PrivacyFloor(epsilon_total=5.0))}
+DATASETS = {"d": DatasetSection(Path("/d"), privacy=MinimumPrivacy(epsilon_total=5.0))}
 COUNTS = MetricCounts(900, 400.0, 0.0, (300, 300, 300), (300, 300, 300), (200, 200, 200))
 METRICS = (("accuracy", 2 / 3), ("loss", 0.4), ("dice", 0.123), ("holdout", 900.0))
 TRAINED = TrainingResult(Path("/update"), 1000, (*METRICS, ("train_s", 1.0)), COUNTS)
@@ -173,7 +173,7 @@ async def test_only_noisy_counts_leave_with_an_update() -> None:
 @pytest.mark.parametrize("counted", [899, 450, 0])
 async def test_a_held_out_row_that_is_not_counted_shows_in_nothing_exact(counted: int) -> None:
     counts, told = MetricCounts(counted, 1.0, 0.0, *[(counted, 0, 0)] * 3), set()
-    ledgers = played_ledgers({"d": DatasetPart(Path("/d"))})
+    ledgers = played_ledgers({"d": DatasetSection(Path("/d"))})
     for name in "abcdefgh":
         found = await evaluation(ledgers, job(name), counts)
         assert ledgers.ledger("d").accounts[name].evaluations == 1
@@ -257,7 +257,7 @@ async def test_old_accounts_are_merged_without_a_refund(store: Store, monkeypatc
 
 async def test_a_plain_job_is_counted_and_never_passes_a_budget() -> None:
     plain, disk = replace(JOB, dataset="d"), PlayedStore()
-    ledgers = played_ledgers({"d": DatasetPart(Path("/d"))}, disk)
+    ledgers = played_ledgers({"d": DatasetSection(Path("/d"))}, disk)
     assert await attempt(ledgers, plain) == TRAINED
     account = ledgers.ledger("d").accounts[plain.id]
     assert (account.protection, account.updates, account.is_exact) == ("none", 1, True)
@@ -269,7 +269,7 @@ async def test_a_plain_job_is_counted_and_never_passes_a_budget() -> None:
 
 async def test_joining_again_does_not_renew_a_budget(store: Store) -> None:
     async def joined() -> PrivacyLedgers:
-        datasets = {**DATASETS, "free": DatasetPart(Path("/free"))}
+        datasets = {**DATASETS, "free": DatasetSection(Path("/free"))}
         ledgers = played_ledgers(datasets, store, has_joined_again=True)
         await ledgers.load()
         return ledgers

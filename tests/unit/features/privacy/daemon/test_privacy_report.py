@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.drivers.database.store import Store
 from agent.features.privacy.cli.privacy_tables import LedgerTables
 from agent.features.privacy.daemon import privacy_report
@@ -16,7 +16,7 @@ from agent.features.privacy.logic.budget import ledger as ledger_module
 from agent.features.privacy.logic.budget.ledger import OverBudget
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Unreachable
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.wire.catalog_documents import NO_PRIVACY, Privacy
 from tests.unit.daemon.played_ledgers import played_ledgers
 from tests.unit.features.privacy.daemon.test_privacy_ledgers import DATASETS, attempt, job, run, spent
@@ -110,7 +110,7 @@ async def test_an_author_is_warned_by_what_the_job_costs_a_record(fleet: Fleet) 
 async def test_a_budget_that_was_set_later_is_told_not_to_cover_plain_updates(
     fleet: Fleet, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    fleet.datasets["d"] = DatasetPart(DATASETS["d"].path)
+    fleet.datasets["d"] = DatasetSection(DATASETS["d"].path)
     await attempt(fleet.ledgers, replace(job("a"), privacy=NO_PRIVACY))
     fleet.datasets |= DATASETS
     LedgerTables().print_ledgers(fleet.privacy.ledgers())
@@ -125,7 +125,7 @@ async def test_the_proposed_total_covers_lost_jobs_whatever_their_delta(
     unit: str, delta: float, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lost = [replace(job(name), privacy=Privacy(epsilon=3.0, delta=delta, unit=unit)) for name in "ab"]
-    datasets = {"d": DatasetPart(DATASETS["d"].path)}
+    datasets = {"d": DatasetSection(DATASETS["d"].path)}
     true, restored = played_ledgers(datasets), played_ledgers(datasets, open_jobs=lost)
     for lost_job in lost:
         await run(true, lost_job)
@@ -167,7 +167,7 @@ async def test_only_charges_by_the_sites_own_column_are_shown_as_protecting_a_pe
 
 async def test_a_budget_that_becomes_one_for_persons_keeps_earlier_charges_as_those_of_rows(fleet, monkeypatch):
     await attempt(fleet.ledgers, grouped("a", ""))
-    fleet.datasets["d"] = replace(DATASETS["d"], person="id", privacy=PrivacyFloor(epsilon_total=5.0, unit="person"))
+    fleet.datasets["d"] = replace(DATASETS["d"], person="id", privacy=MinimumPrivacy(epsilon_total=5.0, unit="person"))
     with pytest.raises(OverBudget, match="protects only rows"):
         await attempt(fleet.ledgers, grouped("a", ""))
     monkeypatch.setattr(ledger_module, "ACCOUNTS_MAX", 1)

@@ -14,7 +14,7 @@ from agent.features.privacy.logic.data_statistics.sums import packed_moments
 from agent.foundation.errors import Busy, Unreachable
 from agent.wire.capability_levels import OWN_LEVEL
 from agent.wire.mesh_calls import Declined, Done
-from agent.wire.statistics_messages import ColumnSums, DataSums, MaskedSums, NoSumsYet, StatisticsWanted
+from agent.wire.statistics_messages import ColumnSums, DataSums, MaskedSums, NoSumsYet, StatisticsOfferRequest
 from tests.unit.features.privacy.logic.data_statistics.played_signer import PlayedSigner
 
 SITES = 72
@@ -47,7 +47,7 @@ async def collected(count: int, own: dict[int, OwnSums], first=lambda *_: None, 
         number = int.from_bytes(site)
         if isinstance(reply := first(number, wanted), Exception):
             raise reply
-        if reply is not None or isinstance(wanted, StatisticsWanted):
+        if reply is not None or isinstance(wanted, StatisticsOfferRequest):
             return reply or own[number].offer
         own[number].join(wanted.cohort)
         return MaskedSums(own[number].masked_row(wanted))
@@ -71,7 +71,7 @@ async def collected(count: int, own: dict[int, OwnSums], first=lambda *_: None, 
     mesh = SimpleNamespace(call=call)
     collecting = AdminStatistics(site, mesh, contribution, lambda: [identity(count)])
     async with asyncio.timeout(120):
-        found = await collecting.statistics(StatisticsWanted("", bytes(32), bytes(64)))
+        found = await collecting.statistics(StatisticsOfferRequest("", bytes(32), bytes(64)))
     return found | {"left_out": {row["site"]: row["why"] for row in found["left_out"]}}
 
 
@@ -83,7 +83,7 @@ async def test_a_few_sites_are_asked_at_a_time_and_those_that_fail_are_named(mon
 
     def first(number: int, wanted: object) -> object:
         nonlocal most
-        if number in faults or not isinstance(wanted, StatisticsWanted):
+        if number in faults or not isinstance(wanted, StatisticsOfferRequest):
             return faults.get(number)
         reading.symmetric_difference_update({number})
         most = max(most, len(reading))

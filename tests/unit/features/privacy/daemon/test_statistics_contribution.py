@@ -10,8 +10,8 @@ from unittest.mock import AsyncMock
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.config.sections.datasets import DatasetPart
-from agent.config.sections.training import TrainingPart
+from agent.config.sections.datasets import DatasetSection
+from agent.config.sections.training import TrainingSection
 from agent.drivers.datasets.labelled_residency import OUTDATED, write_marks
 from agent.drivers.system.clock import wall_s
 from agent.features.privacy.daemon import statistics_contribution
@@ -21,7 +21,7 @@ from agent.features.privacy.logic.data_statistics.worker_messages import SumsFai
 from agent.foundation.errors import StoreFault
 from agent.logic.identity.certificates import key_id
 from agent.logic.identity.publishers import new_publisher
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import Declined
 from agent.wire.residency_matching import Group
@@ -30,7 +30,7 @@ from agent.wire.statistics_messages import (
     MaskedSums,
     NoSumsYet,
     StatisticsOffer,
-    StatisticsWanted,
+    StatisticsOfferRequest,
     signed_text,
 )
 from tests.unit.daemon.played_ledgers import played_ledgers
@@ -39,9 +39,9 @@ from tests.unit.features.privacy.logic.data_statistics.played_signer import Play
 ME, KEY = bytes(32), Ed25519PrivateKey.from_private_bytes(bytes(32))
 
 
-def wanted(**more: object) -> StatisticsWanted:
+def wanted(**more: object) -> StatisticsOfferRequest:
     text = json.dumps({"dataset": "d", "site": ME.hex(), "at": wall_s(), **more})
-    return StatisticsWanted(text, key_id(KEY.public_key()), KEY.sign(signed_text(text)))
+    return StatisticsOfferRequest(text, key_id(KEY.public_key()), KEY.sign(signed_text(text)))
 
 
 class PlayedSite:
@@ -60,8 +60,8 @@ class PlayedSite:
             signer=PlayedSigner(ME),
             is_behind=False,
         )
-        bound = DatasetPart(Path("/d"), residency=("EU",), statistics=("*",))
-        settings = SimpleNamespace(datasets={"d": bound}, training=TrainingPart())
+        bound = DatasetSection(Path("/d"), residency=("EU",), statistics=("*",))
+        settings = SimpleNamespace(datasets={"d": bound}, training=TrainingSection())
         driver = SimpleNamespace(site=site, spawn=asyncio.create_task)
         self.contribution = StatisticsContribution(settings, driver, self, played_ledgers(settings.datasets), wall_s())
         self.datasets = settings.datasets
@@ -112,7 +112,7 @@ async def test_sums_that_are_being_read_stay_here_if_the_operator_forbids_them(s
     while not site.reads:  # noqa: ASYNC110
         await asyncio.sleep(0)
     site.has_read.set()
-    site.contribution.reconfigure(SimpleNamespace(datasets={"d": DatasetPart(Path("/d"))}))
+    site.contribution.reconfigure(SimpleNamespace(datasets={"d": DatasetSection(Path("/d"))}))
     assert await asking == NoSumsYet(has_data=True)
     assert isinstance(await site.answer(ME, wanted()), Declined)
     assert site.entries == []
@@ -135,7 +135,7 @@ async def test_a_job_gets_statistics_only_if_it_stays_within_the_label(
 
 async def test_a_changed_request_and_a_removed_submitter_are_refused(site: PlayedSite) -> None:
     signed = wanted(columns=["age"])
-    changed = StatisticsWanted(signed.request.replace("age", "hiv"), signed.author, signed.signature)
+    changed = StatisticsOfferRequest(signed.request.replace("age", "hiv"), signed.author, signed.signature)
     assert "not signed" in (await site.answer(ME, changed)).reason
     site.submitters = [replace(site.submitters[0], is_active=False)]
     assert "not signed" in (await site.answer(ME, signed)).reason
@@ -153,7 +153,7 @@ async def test_a_publisher_may_ask_only_while_it_may_submit_jobs(site: PlayedSit
 
 
 async def test_a_budget_allows_only_statistics_with_noise_and_only_until_it_is_spent(site: PlayedSite) -> None:
-    site.datasets["d"] = replace(site.datasets["d"], privacy=PrivacyFloor(epsilon_total=1.5))
+    site.datasets["d"] = replace(site.datasets["d"], privacy=MinimumPrivacy(epsilon_total=1.5))
     assert "ask with atoll dataset describe --epsilon" in (await site.answer(ME, wanted())).reason
     signed = [wanted(columns=[name], epsilon=1.0) for name in "abc"]
     answers = [await site.answer(ME, request) for request in signed]
@@ -192,7 +192,7 @@ async def test_sums_stay_here_if_something_forbids_them_after_the_offer(site, ch
     ],
 )
 async def test_a_floor_keeps_the_numbers_out_of_smaller_sums(site: PlayedSite, floor, least) -> None:
-    site.datasets["d"] = replace(site.datasets["d"], privacy=PrivacyFloor(**floor))
+    site.datasets["d"] = replace(site.datasets["d"], privacy=MinimumPrivacy(**floor))
     signed = wanted()
     call = CohortTotal(signed.request, [await site.answer(ME, signed)]).wanted
     assert f"only into a sum of {least} different sites" in (await site.answer(ME, call)).reason
@@ -224,7 +224,7 @@ async def test_samples_of_a_narrower_residency_give_no_statistics(site, tmp_path
 
 
 async def test_data_that_cannot_be_read_cost_no_budget(site, monkeypatch):
-    site.datasets["d"] = replace(site.datasets["d"], privacy=PrivacyFloor(epsilon_total=1.05))
+    site.datasets["d"] = replace(site.datasets["d"], privacy=MinimumPrivacy(epsilon_total=1.05))
     with monkeypatch.context() as patch:
         patch.setattr(statistics_contribution, "read_sums", AsyncMock(return_value=SumsFailed("a cell", "unreadable")))
         assert "unreadable" in (await site.answer(ME, wanted(columns=["a"], epsilon=1.0))).reason

@@ -8,13 +8,13 @@ from types import SimpleNamespace
 import orjson
 import pytest
 
-from agent.config.sections.maintenance import MaintenancePart
+from agent.config.sections.maintenance import MaintenanceSection
 from agent.daemon.api.data_provenance import answering, encode
 from agent.features.streams.daemon import counts
 from agent.features.streams.drivers.totals_store import Batch, TotalsStore
 from agent.features.streams.logic.events import Tracks
 from agent.features.streams.logic.totals import Quarter, Recording, Series, Totals
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers.sources.source import Frame
 from agent.features.streams.workers.totals_writer import TotalsWriter
 from agent.foundation.errors import UsageError
@@ -22,7 +22,7 @@ from agent.logic.serving.model_answers import Detection, Result
 from agent.logic.training.origin_policy import ANYONE, OPERATOR
 
 LINE = [[0.5, 0], [0.5, 1]]
-PART = SourcePart(lines={"front": LINE}, zones={"till": [[0.6, 0], [0.8, 0], [0.8, 1], [0.6, 1]]})
+PART = SourceSection(lines={"front": LINE}, zones={"till": [[0.6, 0], [0.8, 0], [0.8, 1], [0.6, 1]]})
 RUN, HOUR, DAY = ("visitors", "door"), 3600, "2026-06-01"
 MIDNIGHT = int(datetime.fromisoformat(f"{DAY}T00:00Z").timestamp())
 WALK = [*range(310, 900, 25), *[None] * 12]
@@ -40,9 +40,9 @@ class Shop:
         self.store.add([Batch({Series(*RUN, "line", name): totals}, residency)])
 
     def counts(self, zone="UTC", part=PART, now=MIDNIGHT + 200 * 24 * HOUR):
-        hours = MaintenancePart(time_zone=zone)
+        hours = MaintenanceSection(time_zone=zone)
         settings = SimpleNamespace(
-            totals_path=self.path, get_tables={SourcePart: {"door": part}}.get, maintenance=hours
+            totals_path=self.path, get_tables={SourceSection: {"door": part}}.get, maintenance=hours
         )
         return counts.Counts(settings, {RUN: part}, now)
 
@@ -142,7 +142,7 @@ async def test_a_gap_makes_the_stay_unknown_only_if_it_may_hide_exits(shop, cros
 async def test_todays_stay_behind_one_of_two_doors_is_unknown(shop):
     shop.add({9: (7, 0), 10: (0, 3)})
     shop.add({10: (0, 4)}, "back")
-    site = {"part": SourcePart(lines={"front": LINE, "back": LINE}), "now": MIDNIGHT + 15 * HOUR}
+    site = {"part": SourceSection(lines={"front": LINE, "back": LINE}), "now": MIDNIGHT + 15 * HOUR}
     assert await shop.column("stay_s", **site) == [None]
     assert await shop.column("stay_s", {"sum": "*"}, "*", **site) == [HOUR]
 
@@ -157,7 +157,7 @@ async def test_time_in_a_zone_is_taken_back_once_with_the_seen_time_of_a_frozen_
 
 async def test_a_night_shift_stays_inside_over_midnight(shop):
     shop.add({22: (8, 0), 30: (0, 8)})
-    part = SourcePart(lines=PART.lines, empty_at_hour=12)
+    part = SourceSection(lines=PART.lines, empty_at_hour=12)
     assert await shop.column("spent_s", {"until": "2026-06-02"}, part=part) == [8 * 6 * HOUR]
 
 
@@ -170,7 +170,7 @@ async def test_the_stay_in_a_shop_with_two_doors_is_known_only_from_their_sum(sh
 
 async def test_a_door_that_is_added_later_leaves_earlier_sums_complete(shop):
     shop.add({9: (10, 10)})
-    site = {"part": SourcePart(lines={"front": LINE, "back": LINE}), "now": MIDNIGHT + 47 * HOUR}
+    site = {"part": SourceSection(lines={"front": LINE, "back": LINE}), "now": MIDNIGHT + 47 * HOUR}
     query = {"sum": "*", "since": DAY, "until": ""}
     assert await shop.column("blind_s", query, "*", **site) == [0, 23 * HOUR]
     shop.add({}, "back", seen=(30.5, 46))
@@ -238,7 +238,7 @@ async def test_what_two_files_show_counts_once(shop, file, start_s, visitors):
 async def test_a_misspelt_name_and_a_camera_without_lines_are_pointed_out(shop):
     assert "only visitors" in (await shop.ask({"stream": "visitor"}))["notes"][0]
     assert "the lines are front" in (await shop.ask({"sum": "frnt"}))["notes"][0]
-    assert "no line or zone" in (await shop.ask(part=SourcePart()))["notes"][0]
+    assert "no line or zone" in (await shop.ask(part=SourceSection()))["notes"][0]
 
 
 async def test_a_restart_is_a_gap_and_does_not_count_those_in_a_zone_again(shop):

@@ -2,10 +2,10 @@
 
 import pytest
 
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import DatasetSection
 from agent.config.settings import SiteSettings
 from agent.features.streams.daemon.normal_answers import normal_answers
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.wire.documents.stream import Stream
 
 
@@ -23,6 +23,7 @@ from agent.wire.documents.stream import Stream
 )
 def test_the_source_says_it_or_else_the_data_set_of_the_streams_model(stated, dataset, normal):
     settings = SiteSettings(
-        sources={"rooms": SourcePart(normal_answers=stated)}, datasets={"d": DatasetPart(**{"collect": "m"} | dataset)}
+        sources={"rooms": SourceSection(normal_answers=stated)},
+        datasets={"d": DatasetSection(**{"collect": "m"} | dataset)},
     )
     assert normal_answers(settings, Stream("stream", "s", "rooms", "m:2"), "rooms") == normal

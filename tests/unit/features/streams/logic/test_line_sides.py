@@ -7,7 +7,7 @@ import pytest
 from agent.features.streams.logic.events import Tracks
 from agent.features.streams.logic.line_sides import shape_warnings
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.logic.serving.model_answers import Detection, Result
 
 UPRIGHT, SLANTED = [[0.5, 0], [0.5, 1]], [[0.2, 0], [0.8, 1]]
@@ -92,8 +92,8 @@ def test_moving_a_line_past_somebody_in_a_zone_makes_no_event():
 
 
 def test_the_inside_that_was_set_last_applies_and_the_drawn_line_stays(tmp_path):
-    sources = {"door": SourcePart(inside={"a": "right"})}
+    sources = {"door": SourceSection(inside={"a": "right"})}
     DrawnShapes(tmp_path).save(sources, "door", {"lines": {"a": SLANTED}, "inside": {"a": "left"}})
     assert DrawnShapes(tmp_path).applied(sources)["door"].inside == {"a": "left"}
-    edited = DrawnShapes(tmp_path).applied({"door": SourcePart(inside={"a": "up"})})["door"]
+    edited = DrawnShapes(tmp_path).applied({"door": SourceSection(inside={"a": "up"})})["door"]
     assert (edited.lines, edited.inside) == ({"a": SLANTED}, {"a": "up"})

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.features.streams.logic.model_fit import ANSWERS_MIN, Misfit, SeenClasses, check_fit
+from agent.features.streams.logic.model_fit import ANSWERS_MIN, ModelMismatch, SeenClasses, check_fit
 from agent.logic.serving.model_answers import Detection, Result
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.model_names import NOTE, ModelNames, Prediction
@@ -19,13 +19,13 @@ def checked(note, **keys):
 def test_classes_are_compared_with_those_that_the_model_lists(note):
     assert checked(note, classes=("person",)) == ""
     assert checked(note, classes=("person", "cars")) == "m:2 has no class 'cars': it has car, person"
-    with pytest.raises(Misfit, match="it has person, car"):
+    with pytest.raises(ModelMismatch, match="it has person, car"):
         checked(note, classes=("people",))
 
 
 @pytest.mark.parametrize("note", [("task", "image-classification"), TRAINED])
 def test_a_classifier_gives_no_tracks(note):
-    with pytest.raises(Misfit, match="needs boxes"):
+    with pytest.raises(ModelMismatch, match="needs boxes"):
         checked(note, events="tracks")
 
 

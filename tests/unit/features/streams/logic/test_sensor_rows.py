@@ -9,7 +9,7 @@ import pytest
 from agent.features.streams.logic.sensor_rows import RowMapper
 from agent.features.streams.logic.sensor_values import NESTING_MAX, read_message, unix_time
 from agent.features.streams.logic.windows import Windows
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.settings.sensor_fields import sensor_fields
 
 NOON = datetime.fromisoformat("2026-07-01T12:00Z").timestamp()
@@ -18,7 +18,7 @@ NOON = datetime.fromisoformat("2026-07-01T12:00Z").timestamp()
 def rows_of(url_topic, messages, retained=(), **settings):
     """Each message is the second of its arrival, its topic and its payload."""
     assert sensor_fields(settings.get("fields", {})) is None
-    mapper, rows = RowMapper("plant", url_topic, SourcePart(**settings).spec("plant").mapping), []
+    mapper, rows = RowMapper("plant", url_topic, SourceSection(**settings).spec("plant").mapping), []
     for number, (at, topic, body) in enumerate([*retained, *messages]):
         payload = body if isinstance(body, bytes) else json.dumps(body).encode()
         rows += mapper.take(topic, payload, at, NOON + at, is_retained=number < len(retained)).rows

@@ -7,7 +7,7 @@ import pytest
 from numpy.typing import NDArray
 from PIL.Image import Image
 
-from agent.features.streams.logic.image_size import Fit
+from agent.features.streams.logic.image_size import SizeRequirement
 from agent.features.streams.logic.model_requests import frame_fit, frame_request
 from agent.features.streams.logic.window_requests import window_request
 from agent.foundation.errors import UsageError
@@ -161,10 +161,12 @@ def test_frames_are_scaled_only_to_a_size_that_the_model_states():
     floats = onnx("FP32", 1, 3, 384, 640)
     notes = (("task", "detect"), ("imgsz", "[384, 640]"), ("stride", "32"))
     yolo = replace(floats, inputs=(replace(floats.inputs[0], name="images"),), notes=notes)
-    assert frame_fit(yolo) == Fit("within", 640, 384)
-    assert frame_fit(replace(floats, platform=PYTHON, notes=(("image_size", "[48, 64]"),))) == Fit("cover", 64, 48)
-    assert frame_fit(onnx("UINT8", 1, 3, 18, 16)) == Fit("stretch", 16, 18, is_planar=True)
-    assert frame_fit(onnx("UINT8", -1, -1, 3)) == frame_fit(floats) == Fit()
+    assert frame_fit(yolo) == SizeRequirement("within", 640, 384)
+    assert frame_fit(replace(floats, platform=PYTHON, notes=(("image_size", "[48, 64]"),))) == SizeRequirement(
+        "cover", 64, 48
+    )
+    assert frame_fit(onnx("UINT8", 1, 3, 18, 16)) == SizeRequirement("stretch", 16, 18, is_planar=True)
+    assert frame_fit(onnx("UINT8", -1, -1, 3)) == frame_fit(floats) == SizeRequirement()
 
 
 def test_a_stretched_copy_is_sent_only_if_it_has_the_size_of_the_input():

@@ -4,18 +4,18 @@ import pytest
 
 from agent.features.streams.daemon.page import PageStreams
 from agent.features.streams.settings.drawn_shapes import FILE_NAME, DrawnShapes
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.foundation.errors import UsageError
 
 LINE = [[0.5, 0], [0.5, 1]]
-SOURCES = {"door": SourcePart("/door.mp4", lines={"old": LINE}), "yard": SourcePart("/yard.mp4")}
+SOURCES = {"door": SourceSection("/door.mp4", lines={"old": LINE}), "yard": SourceSection("/yard.mp4")}
 
 
 def test_a_drawing_lasts_until_the_settings_have_other_shapes(tmp_path):
     DrawnShapes(tmp_path).save(SOURCES, "door", {"lines": {"new": LINE}})
     shapes = DrawnShapes(tmp_path)
-    assert shapes.applied(SOURCES) == SOURCES | {"door": SourcePart("/door.mp4", lines={"new": LINE})}
-    edited = {"door": SourcePart("/door.mp4", lines={"edited": LINE})}
+    assert shapes.applied(SOURCES) == SOURCES | {"door": SourceSection("/door.mp4", lines={"new": LINE})}
+    edited = {"door": SourceSection("/door.mp4", lines={"edited": LINE})}
     assert (shapes.applied(edited), shapes.applied({})) == (edited, {})
 
 

@@ -1,14 +1,14 @@
 """A drawing keeps its place in the scene."""
 
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 
 SHAPES = {"lines": {"door": [[0.5, 0], [0.5, 1]]}, "zones": {"till": [[0, 0], [1, 0], [0, 1]]}}
 
 
 def drawn_on_left_half(folder, **framing):
-    DrawnShapes(folder).save({"door": SourcePart(crop=(0, 0, 0.5, 1))}, "door", SHAPES)
-    return DrawnShapes(folder).applied({"door": SourcePart(**framing)})["door"]
+    DrawnShapes(folder).save({"door": SourceSection(crop=(0, 0, 0.5, 1))}, "door", SHAPES)
+    return DrawnShapes(folder).applied({"door": SourceSection(**framing)})["door"]
 
 
 def test_a_line_and_its_inside_turn_with_the_picture(tmp_path):
@@ -24,4 +24,4 @@ def test_shapes_end_at_the_edge_of_a_new_crop(tmp_path):
 
 def test_shapes_that_are_cropped_away_are_reported(tmp_path):
     assert not drawn_on_left_half(tmp_path, crop=(crop := (0.6, 0, 1, 1))).zones
-    assert len([*DrawnShapes(tmp_path).cropped_away({"door": SourcePart(crop=crop)})]) == 2
+    assert len([*DrawnShapes(tmp_path).cropped_away({"door": SourceSection(crop=crop)})]) == 2

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from agent.drivers.system.clock import monotonic_s
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers.device_states import DEVICES_SHOWN, DeviceStates
 from agent.features.streams.workers.sources.source import Reading, Source
 from agent.features.streams.workers.stream_run import StreamRun
@@ -20,7 +20,7 @@ STREAM = Stream("stream", "s", "rooms", "m")
 
 class Rooms:
     def __init__(self, normal=("ok",), **keys):
-        self.part = SourcePart(**keys)
+        self.part = SourceSection(**keys)
         self.run = StreamRun(STREAM, self.part, self.part.spec("rooms"), None, None)
         self.run.source = Source(self.run.spec)
         self.run.source.is_queued = True
@@ -130,6 +130,6 @@ def test_another_residency_empties_the_memory():
     rooms = Rooms(residency=("DE",))
     rooms.run.watch.read("a", 0, {"air": 3})
     rooms.answer("a", "hot")
-    rooms.states.configure(STREAM, SourcePart(), ("ok",))
+    rooms.states.configure(STREAM, SourceSection(), ("ok",))
     details = rooms.states.details("a")
     assert (details["recent"], details["changes"]) == ([], [])

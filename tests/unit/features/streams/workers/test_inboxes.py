@@ -16,7 +16,7 @@ from agent.features.streams.drivers.inbox_store import InboxStore, keep_only_rea
 from agent.features.streams.drivers.mqtt_client import Broker, Closed, MqttSession
 from agent.features.streams.logic import inbox, late_answers, retries
 from agent.features.streams.logic.liveness import Devices
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers import inboxes, stream_run
 from agent.features.streams.workers.inboxes import Inboxes, Readers
 from agent.features.streams.workers.person_search import PersonSearch
@@ -88,7 +88,7 @@ class Plant:
 
     @contextlib.asynccontextmanager
     async def running(self, streams=("s",), *, source="pumps", topic="pumps/+", part=None, is_awaited=True, **keys):
-        part = SourcePart(self.broker.url(topic), **part or {})
+        part = SourceSection(self.broker.url(topic), **part or {})
         self.inboxes = Inboxes(self.path)
         await self.inboxes.load()
         windows = dict.fromkeys(streams, keys.get("window", 1))

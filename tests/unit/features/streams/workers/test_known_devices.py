@@ -5,14 +5,14 @@ import asyncio
 import pytest
 
 from agent.drivers.system.clock import monotonic_s
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers.inboxes import Inboxes, Readers
 from agent.features.streams.workers.known_devices import KnownDevices
 from agent.features.streams.workers.person_search import PersonSearch
 
 
 def pumps(known, **settings):
-    return known.follow([SourcePart("mqtt://localhost/p/+", **settings).spec("pumps")])["pumps"]
+    return known.follow([SourceSection("mqtt://localhost/p/+", **settings).spec("pumps")])["pumps"]
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ class Site:
         self.known, self.inboxes = KnownDevices(self.folder / "devices"), Inboxes(self.folder / "inbox.db")
         await self.inboxes.load()
         self.devices = pumps(self.known, **settings)
-        spec = SourcePart("mqtt://localhost/p/+", **settings).spec("pumps")
+        spec = SourceSection("mqtt://localhost/p/+", **settings).spec("pumps")
         self.inboxes.follow({"pumps": Readers(spec, (), {"s": 1}, self.devices)})
         self.inboxes.intake_of("pumps", "s")
         return self.devices.alive(monotonic_s())

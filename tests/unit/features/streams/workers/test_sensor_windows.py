@@ -5,7 +5,7 @@ import json
 import pytest
 
 from agent.features.streams.logic.window_requests import window_request
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers.sensor_windows import SensorWindows
 from agent.features.streams.workers.sources.source import Reading
 from agent.foundation.errors import UsageError
@@ -32,7 +32,7 @@ def trained(*columns):
 
 class Run:
     def __init__(self, signature, source_fields=(), **keys):
-        part = SourcePart(fields=dict.fromkeys(source_fields, "value"), stale_after_s=2)
+        part = SourceSection(fields=dict.fromkeys(source_fields, "value"), stale_after_s=2)
         self.sensors = SensorWindows(Stream("stream", "s", "p", "m", **keys), part.spec("p"))
         self.signature, self.now = signature, 0
 

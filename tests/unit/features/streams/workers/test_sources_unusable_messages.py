@@ -9,7 +9,7 @@ from paho.mqtt.client import MQTTMessage
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.streams.logic.inbox import Inbox, Message
 from agent.features.streams.logic.sensor_rows import RowMapper
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers.sources.inbox_reader import InboxReader
 from agent.features.streams.workers.sources.intake import Intake
 from agent.features.streams.workers.sources.sensors import _Watcher
@@ -18,7 +18,7 @@ from agent.features.streams.workers.sources.subscription import Arrival
 
 
 def source_after(messages, **settings):
-    source = Source(SourcePart(**settings).spec("pumps"))
+    source = Source(SourceSection(**settings).spec("pumps"))
     watcher = _Watcher(source, RowMapper("pumps", "+", source.spec.mapping))
     for topic, payload in messages:
         watcher.take(Message(topic, payload, monotonic_s(), wall_s()))
@@ -52,7 +52,7 @@ def test_a_device_that_sends_only_broken_json_becomes_silent():
     ],
 )
 async def test_an_unreadable_message_of_any_size_is_a_gap_if_it_began_as_json(start, is_gap, size, settings):
-    source, intake = Source(SourcePart(**settings).spec("pumps")), Intake(Inbox(monotonic_s()))
+    source, intake = Source(SourceSection(**settings).spec("pumps")), Intake(Inbox(monotonic_s()))
     new_mapper = partial(RowMapper, "pumps", "+", source.spec.mapping)
     reader = InboxReader(source, intake, "s", new_mapper)
     intake.watchers.append(_Watcher(source, new_mapper(), reader))

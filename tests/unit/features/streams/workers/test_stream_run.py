@@ -7,8 +7,8 @@ import pytest
 
 from agent.drivers.processes.gateway_client import Answer
 from agent.drivers.system.clock import monotonic_s
-from agent.features.streams.logic.image_size import Fit
-from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.logic.image_size import SizeRequirement
+from agent.features.streams.settings.sections import SourceSection
 from agent.features.streams.workers import stream_run
 from agent.features.streams.workers.sinks.delivery import Delivery
 from agent.features.streams.workers.sources.source import Reading, Source
@@ -34,7 +34,7 @@ class Model(stream_run.StreamModel):
 @pytest.fixture
 def status_after(tmp_path, monkeypatch):
     async def status(readings, tell=stream_run.StreamRun.status, **keys):
-        stream, part = Stream("stream", "s", "pumps", "m", **keys), SourcePart()
+        stream, part = Stream("stream", "s", "pumps", "m", **keys), SourceSection()
         source, delivery = Source(part.spec("pumps")), Delivery(tmp_path, "site", None)
         source.is_queued = True
         monkeypatch.setattr(stream_run, "open_source", lambda *_: contextlib.nullcontext(source))
@@ -59,9 +59,9 @@ def status_after(tmp_path, monkeypatch):
     ("is_collected", "zones", "is_scaled"), [(False, {}, True), (True, {}, False), (False, {"a": [[0, 0]]}, False)]
 )
 def test_frames_keep_their_size_for_samples_and_for_the_zones_of_a_classifier(is_collected, zones, is_scaled):
-    stream, part = Stream("stream", "s", "door", "m"), SourcePart(zones=zones)
+    stream, part = Stream("stream", "s", "door", "m"), SourceSection(zones=zones)
     run = stream_run.StreamRun(stream, part, part.spec("door"), None, None)
-    run.source, run.is_collected, run._model.fit = Source(run.spec), is_collected, Fit("cover", 224, 224)
+    run.source, run.is_collected, run._model.fit = Source(run.spec), is_collected, SizeRequirement("cover", 224, 224)
     run.configure(stream, part, 1.0)
     assert run.source.fit.mode == ("cover" if is_scaled else "whole")
 

@@ -12,27 +12,27 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from agent.config.sections.people import SnapshotsPart
-from agent.config.sections.site import SitePart
+from agent.config.sections.people import SnapshotsSection
+from agent.config.sections.site import SiteSection
 from agent.config.settings import SiteSettings
 from agent.drivers.system.clock import wall_s
 from agent.features.streams.daemon.snapshot_files import sweep_snapshots
 from agent.features.streams.logic.previews import SMALL, preview
-from agent.features.streams.settings.sections import SourcePart
-from agent.features.streams.workers.live_view import EVENTS_SHOWN, Pictures
+from agent.features.streams.settings.sections import SourceSection
+from agent.features.streams.workers.live_view import EVENTS_SHOWN, LiveView
 from agent.features.streams.workers.sinks.delivery import Delivery
 from agent.features.streams.workers.sources.source import Frame
 
-DOOR = SourcePart("/door", lines={"entrance": [[0.5, 0], [0.5, 1]]}, residency=("DE",))
+DOOR = SourceSection("/door", lines={"entrance": [[0.5, 0], [0.5, 1]]}, residency=("DE",))
 WIDENED = {"door": replace(DOOR, residency=())}
 
 
 class Shop:
     def __init__(self, folder):
-        sources, consent = {"door": DOOR, "yard": DOOR}, SnapshotsPart(("door",), keep_hours=1, disk_mib=1)
-        self.settings = SiteSettings(site=SitePart(state_dir=folder), sources=sources, snapshots=consent)
+        sources, consent = {"door": DOOR, "yard": DOOR}, SnapshotsSection(("door",), keep_hours=1, disk_mib=1)
+        self.settings = SiteSettings(site=SiteSection(state_dir=folder), sources=sources, snapshots=consent)
         self.delivery = Delivery(self.settings.streams_dir, "shop", AsyncMock(), 1 << 20)
-        self.pictures = Pictures(self.settings, self.delivery)
+        self.pictures = LiveView(self.settings, self.delivery)
 
     async def see(self, shade, source="door", **event):
         events = [{"source": source, "at": shade, "track": 1, **(event or {"line": "entrance"})}]
@@ -89,7 +89,7 @@ async def test_an_expired_snapshot_is_hidden_at_once_and_then_deleted(shop, age_
     assert len(shop.files()) == is_kept
 
 
-@pytest.mark.parametrize("change", [{"snapshots": SnapshotsPart()}, {"sources": {}}, {"sources": WIDENED}])
+@pytest.mark.parametrize("change", [{"snapshots": SnapshotsSection()}, {"sources": {}}, {"sources": WIDENED}])
 async def test_snapshots_end_with_the_terms_under_which_they_were_taken(shop, change):
     await shop.see(10)
     sweep_snapshots(replace(shop.settings, **change), wall_s())

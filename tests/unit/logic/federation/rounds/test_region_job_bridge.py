@@ -7,7 +7,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.region_job_bridge import ALONE_AFTER_S, RegionDelegate, WholeJobLink
 from agent.logic.federation.rounds.update_submission import OfferListener
 from agent.logic.federation.state.events import FromRegion, FromWhole, LookAgain, Tell
-from agent.logic.federation.state.job_register_transitions import Above, Contribution, Contributions, JobValue
+from agent.logic.federation.state.job_register_transitions import Contribution, Contributions, JobValue, ParentRound
 from agent.logic.federation.state.region import regional
 from agent.wire.catalog_documents import Region
 from agent.wire.mesh_calls import Done, Offer, OfferReply, Withdraw
@@ -35,7 +35,7 @@ def whole_value(round_: int, **changes: object) -> JobValue:
 def region_value(round_: int, above: int, after: int, **more: object) -> JobValue:
     """A region that took the parameters of round ``above`` after ``after`` rounds of its own."""
     parameters = digest(f"n{round_}" if round_ > after else f"p{above}")
-    up = Above(0, above, digest(f"p{above}"), after, 70, **more)
+    up = ParentRound(0, above, digest(f"p{above}"), after, 70, **more)
     return value(round=round_, parameters=parameters, above=up)
 
 

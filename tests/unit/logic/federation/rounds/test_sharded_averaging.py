@@ -20,9 +20,9 @@ from agent.logic.federation.state.effect_queue import JobEnv, Outbox
 from agent.logic.federation.state.events import AggregateRange, Ask, FetchBlob, ForgetBlob, JobEffect, Label
 from agent.logic.federation.state.job_register_transitions import blob_digest
 from agent.wire.mesh_calls import (
+    AllowFetch,
     Declined,
     Done,
-    LetFetch,
     Offer,
     RangeNotSummed,
     RangeSummed,
@@ -213,9 +213,9 @@ def test_an_aggregator_that_asks_for_ever_new_ranges_fills_no_memory() -> None:
 
 # --- the aggregator ------------------------------------------------------------------------------
 def after_introductions(outbox: Outbox, now: float) -> list[JobEffect]:
-    """The effects so far, and those that follow when every site has answered ``LetFetch``."""
+    """The effects so far, and those that follow when every site has answered ``AllowFetch``."""
     effects = outbox.take()
-    for ask in asked(effects, LetFetch):
+    for ask in asked(effects, AllowFetch):
         outbox.replied(ask.call, Done(), now)
     return effects + outbox.take()
 
@@ -298,7 +298,7 @@ def test_a_helper_is_asked_only_when_the_sites_know_that_it_may_fetch_their_upda
     bench.counted.append(CountedUpdate(offer("carl"), CARL))
     bench.sharing.begin(2, 1, digest("p0"), bench.counted, 0.0)
     effects, helpers = bench.outbox.take(), {ANNA, BERT, CARL}
-    told = asked(effects, LetFetch)
+    told = asked(effects, AllowFetch)
     assert [{call.site, *call.message.sites} for call in told] == [helpers] * 3, "one call for each"
     own = {effect.digest: set(effect.readers) for effect in of(effects, Label)}
     assert own == dict.fromkeys(parts_of("me"), helpers)

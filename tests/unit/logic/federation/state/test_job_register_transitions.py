@@ -8,11 +8,11 @@ from agent.logic.election.committee_reconfiguration import CommitteeRoster
 from agent.logic.election.proposer import Refusal
 from agent.logic.federation.state.job_register_transitions import (
     OPERATIONS_KEPT,
-    Above,
     Change,
     Evaluation,
     JobValue,
     ModelCheck,
+    ParentRound,
     adopt_above,
     better,
     blob_digest,
@@ -98,7 +98,7 @@ def test_a_round_that_started_from_other_parameters_is_not_committed() -> None:
 
 
 # --- regions -------------------------------------------------------------------------------------
-FIRST = Above(0, 0, digest("g0"), 0)
+FIRST = ParentRound(0, 0, digest("g0"), 0)
 
 
 def a_region(*changes: Change) -> JobValue:
@@ -116,12 +116,12 @@ def test_a_region_adopts_each_round_of_the_whole_job_once_and_only_forwards() ->
     done = applied(commit(1, base=digest("g0"), rounds=9, samples=70), begun)
     assert done.above is not None
     assert (done.alone, done.is_waiting, done.above.samples) == (1, True, 70)
-    second = Above(0, 1, digest("g1"), 1)
+    second = ParentRound(0, 1, digest("g1"), 1)
     assert "committed round 0" in refused(adopt_above(second, 1, b"3"), begun)
     again = applied(adopt_above(second, 1, b"3"), done)
     assert (again.parameters, again.round, again.alone) == (digest("g1"), 1, 0)
     assert "epoch is 1" in refused(adopt_above(second, 2, b"4"), done)
-    recovered = applied(adopt_above(Above(1, 0, digest("g0"), 1), 1, b"5"), again)
+    recovered = applied(adopt_above(ParentRound(1, 0, digest("g0"), 1), 1, b"5"), again)
     assert recovered.parameters == digest("g0"), "the whole job was taken over, further back"
 
 

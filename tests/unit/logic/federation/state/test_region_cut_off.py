@@ -7,10 +7,10 @@ from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import Ask, ForgetBlob, FromRegion, FromWhole, Tell
 from agent.logic.federation.state.job_register_transitions import (
-    Above,
     Contribution,
     Contributions,
     JobValue,
+    ParentRound,
     adopt_above,
     commit_round,
     decode,
@@ -51,7 +51,7 @@ def committed(held: JobValue, round_: int, operation: bytes) -> JobValue:
 # --- counted meanwhile ---------------------------------------------------------------------------
 def test_a_region_counted_between_two_silences_offers_the_rest_or_starts_anew() -> None:
     """Alone once, offered (0, 2] while the link was there, alone again: the whole job counts (0, 2]."""
-    start = value(round=0, parameters=digest("p0"), above=Above(0, 0, digest("p0"), 0))
+    start = value(round=0, parameters=digest("p0"), above=ParentRound(0, 0, digest("p0"), 0))
     one = committed(start, 1, b"1")
     alone = applied(go_on_alone(1, 1, b"2"), one)  # told: round 1
     two = committed(alone, 2, b"3")
@@ -75,14 +75,14 @@ def test_a_region_counted_between_two_silences_offers_the_rest_or_starts_anew() 
 def test_a_region_that_is_too_slow_keeps_no_more_than_a_few_parameters() -> None:
     """Each time its round would count no more it adopts newer parameters; its own round stays 0."""
     around, out = Around(ANNA), new_outbox()
-    held: list[JobValue] = [value(round=0, parameters=digest("p0"), above=Above(0, 0, digest("p0"), 0))]
+    held: list[JobValue] = [value(round=0, parameters=digest("p0"), above=ParentRound(0, 0, digest("p0"), 0))]
     blob_pins = BlobPins(JobEnv(job(), ME, out, around), lambda: held[0])
     for whole in range(3, 300, 3):
         blob = digest(f"p{whole}")
         blob_pins.keep(whole, ANNA, Keep(JOB, (blob,)))
         around.held.add(blob)
         blob_pins.blob_arrived(blob, 1.0)
-        change = adopt_above(Above(0, whole, blob, 0), 1, b"%d" % whole)
+        change = adopt_above(ParentRound(0, whole, blob, 0), 1, b"%d" % whole)
         held[0] = applied(change, held[0])
         blob_pins.moved(held[0])
         gone = {f.digest for f in of(out.take(), ForgetBlob) if not blob_pins.needs(f.digest)}

@@ -8,7 +8,7 @@ from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest
 from agent.logic.federation.state.tombstone import BYTES_MAX, Tombstone, ended, key_of, of, read, writes
-from agent.wire.mesh_calls import REPLIES, Buried
+from agent.wire.mesh_calls import REPLIES, JobTombstone
 from tests.unit.logic.federation.federated_site import JOB, ME, digest, value
 
 ENDS = st.sampled_from(("finished", "failed", "cancelled"))
@@ -48,13 +48,13 @@ def test_only_an_end_is_buried() -> None:
 
 
 def test_who_was_away_learns_the_end() -> None:
-    told = Buried(JOB, "finished", 3, digest("m"), 9)
+    told = JobTombstone(JOB, "finished", 3, digest("m"), 9)
     read_last = value(round=1, contributions=digest("c"))
     late = ended(told, read_last, JOB, ME, has_history=False)
     assert (late.state, late.round, late.exported, late.exported_bytes) == ("finished", 3, digest("m"), 9)
     assert late.contributions is None, "those of an earlier round"
     assert ended(told, read_last, JOB, ME, has_history=True).contributions == digest("c")
-    fresh = ended(Buried(JOB, "failed", 0, None, 0), None, JOB, ME, has_history=True)
+    fresh = ended(JobTombstone(JOB, "failed", 0, None, 0), None, JOB, ME, has_history=True)
     assert (fresh.state, fresh.round, fresh.parameters, fresh.exported) == ("failed", 0, None, None)
 
 

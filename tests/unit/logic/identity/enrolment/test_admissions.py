@@ -10,7 +10,7 @@ from agent.logic.identity.enrolment.admissions import (
     COLLECT_S,
     Admission,
     Admissions,
-    Terms,
+    AdmissionTerms,
     check_pattern,
     keys_in_force,
     revocation_of,
@@ -18,7 +18,7 @@ from agent.logic.identity.enrolment.admissions import (
 from agent.wire.catalog_documents import EnrolmentKey
 
 KEY = EnrolmentKey("enrolment", "shops", b"k" * 32, "shop-*", "south", "edge", "FR", (), 2, 1000)
-TERMS = Terms.of_key(KEY, 0.0)
+TERMS = AdmissionTerms.of_key(KEY, 0.0)
 
 
 def machine(number: int, **more: object) -> Admission:
@@ -28,9 +28,9 @@ def machine(number: int, **more: object) -> Admission:
 
 def test_a_key_ends_by_time_and_by_revocation() -> None:
     with pytest.raises(Refused, match="has expired"):
-        Terms.of_key(KEY, 1001.0)
+        AdmissionTerms.of_key(KEY, 1001.0)
     with pytest.raises(Refused, match="is revoked"):
-        Terms.of_key(replace(KEY, is_active=False), 0.0)
+        AdmissionTerms.of_key(replace(KEY, is_active=False), 0.0)
 
 
 def test_a_change_from_across_a_partition_does_not_revive_a_revoked_key() -> None:

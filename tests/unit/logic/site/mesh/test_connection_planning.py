@@ -3,8 +3,8 @@ from types import SimpleNamespace
 import pytest
 
 from agent.logic.site.mesh import connection_planning as module
-from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPlanner, Way
-from agent.wire.membership_records import Address, Closed, Feature
+from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPath, ConnectionPlanner
+from agent.wire.membership_records import Address, Feature, InboundBlock
 from agent.wire.residency_matching import Group
 from tests.unit.logic.membership.hubs_and_shops import HIDDEN, hub, members, shop
 from tests.unit.logic.membership.mesh_of_statements import site
@@ -52,7 +52,7 @@ def test_a_relay_is_where_one_end_is_or_where_both_allow_it(relay, caller, calle
     planners = [planner_of(own, *three, places=places) for own in three]
     (refusal,) = {planner.refusal(A, S, T) for planner in planners}
     assert refusal.endswith(f'relay_in = ["{relay}"] at {objecting}') if objecting else not refusal
-    assert ways(planners[0], T) == ([] if objecting else [Way("relayed", A)])
+    assert ways(planners[0], T) == ([] if objecting else [ConnectionPath("relayed", A)])
     assert planners[0].obstacle(T) == refusal
 
 
@@ -70,13 +70,13 @@ def test_nothing_is_relayed_while_a_certificate_is_unknown(unknown):
 def test_an_allowed_relay_that_is_no_home_is_used():
     places = {"s": "FR", "t": "FR", "c": "FR"}
     planner = planner_of(shop("s", "a"), shop("t", "a"), *HUBS, places=places)
-    assert ways(planner, T) == [Way("relayed", C)]
+    assert ways(planner, T) == [ConnectionPath("relayed", C)]
     assert planner.obstacle(T) == ""
 
 
 def test_a_reversed_connection_needs_no_permission():
     planner = planner_of(HUBS[1], HUBS[0], shop("t", "a"), places={"a": "US"})
-    assert ways(planner, T) == [Way("reversed", A)]
+    assert ways(planner, T) == [ConnectionPath("reversed", A)]
 
 
 # --- addresses -----------------------------------------------------------------------------------
@@ -86,7 +86,7 @@ def test_private_addresses_of_a_hidden_site_are_tried_only_from_a_private_networ
     assert planner_of(shop("s", last=3), other).addresses(T) == ()
     assert planner_of(HUBS[0], other).addresses(T) == ()
     assert planner_of(HUBS[0], other).addresses(T, is_test=True) == in_lan
-    assert planner_of(shop("s"), shop("t", last=3, closed=HIDDEN | Closed.BY_CHOICE)).addresses(T) == ()
+    assert planner_of(shop("s"), shop("t", last=3, closed=HIDDEN | InboundBlock.BY_CHOICE)).addresses(T) == ()
 
 
 def test_the_address_of_a_seed_comes_before_a_private_one():
@@ -102,24 +102,24 @@ def test_ways_are_direct_then_reversed_then_relayed_and_suspects_come_last():
     other = hub("t", 9, closed=HIDDEN, homes=(A, B))
     assert ways(planner_of(HUBS[2], *HUBS, other, a="suspect"), T) == [
         DIRECT,
-        Way("reversed", B),
-        Way("reversed", A),
-        Way("relayed", B),
-        Way("relayed", A),
+        ConnectionPath("reversed", B),
+        ConnectionPath("reversed", A),
+        ConnectionPath("relayed", B),
+        ConnectionPath("relayed", A),
     ]
     at_home = planner_of(HUBS[0], *HUBS, other)
-    assert ways(at_home, T, is_guest=True, may_relay=False) == [DIRECT, Way("reversed", A)]
+    assert ways(at_home, T, is_guest=True, may_relay=False) == [DIRECT, ConnectionPath("reversed", A)]
 
 
 def test_a_callable_member_gets_a_detour_on_request_through_sites_that_relay():
     unwilling = hub("b", 2, features=Feature.ONE_PORT)
     planner = planner_of(hub("s", 8), HUBS[0], unwilling, hub("c", 3, features=0), hub("t", 9))
     assert ways(planner, T, may_detour=False) == [DIRECT]
-    assert set(ways(planner, T)) == {DIRECT, Way("relayed", A), Way("relayed", C)}
+    assert set(ways(planner, T)) == {DIRECT, ConnectionPath("relayed", A), ConnectionPath("relayed", C)}
 
 
 def test_a_detour_that_worked_comes_first_for_a_while():
-    planner, relayed = planner_of(hub("s", 8), HUBS[0], hub("t", 9)), Way("relayed", A)
+    planner, relayed = planner_of(hub("s", 8), HUBS[0], hub("t", 9)), ConnectionPath("relayed", A)
     planner.worked(T, relayed, 0.0)
     planner.worked(T, relayed, 10.0)
     assert ways(planner, T, 11.0) == [relayed, DIRECT]
@@ -133,10 +133,10 @@ def test_a_detour_that_worked_comes_first_for_a_while():
 def test_hole_punching_is_tried_rarely_and_used_once_it_has_worked():
     planner = planner_of(shop("s", "a"), HUBS[0], shop("t", "a"))
     assert [planner.may_try_unrelayed(T, now) for now in (0, 1, module.RETRY_UNRELAYED_S)] == [1, 0, 1]
-    planner.worked(T, Way("punched", A), 0.0)
-    assert ways(planner, T) == [Way("punched", A), Way("relayed", A)]
+    planner.worked(T, ConnectionPath("punched", A), 0.0)
+    assert ways(planner, T) == [ConnectionPath("punched", A), ConnectionPath("relayed", A)]
     planner.forget()
-    assert ways(planner, T) == [Way("relayed", A)]
+    assert ways(planner, T) == [ConnectionPath("relayed", A)]
 
 
 def test_hole_punching_is_tried_again_at_once_when_a_relay_wins_but_only_a_few_times():
@@ -145,8 +145,8 @@ def test_hole_punching_is_tried_again_at_once_when_a_relay_wins_but_only_a_few_t
         assert planner.may_try_unrelayed(T, now)
         due = []
         for _ in range(5):
-            planner.worked(T, Way("punched", A), now)
-            planner.worked(T, Way("relayed", A), now)
+            planner.worked(T, ConnectionPath("punched", A), now)
+            planner.worked(T, ConnectionPath("relayed", A), now)
             due.append(planner.may_try_unrelayed(T, now))
             assert not planner.may_try_unrelayed(T, now), "one trial at a time"
         assert due == [True, True, True, False, False]
@@ -174,7 +174,7 @@ def test_candidates_say_whether_they_may_carry_this_sites_connections():
 @pytest.mark.parametrize("later", [shop("t", "a"), shop("t", boot_epoch=9)])
 def test_a_relay_that_won_before_a_member_had_homes_or_restarted_is_forgotten(later):
     planner = planner_of(hub("s", 9), *HUBS, shop("t"))
-    planner.worked(T, Way("relayed", A), 0.0)
+    planner.worked(T, ConnectionPath("relayed", A), 0.0)
     assert not planner.is_unrelayed(T)
     planner.members.update(members(later))
     assert planner.is_unrelayed(T)

@@ -12,19 +12,19 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.site.mesh import inbound_reachability as module
 from agent.logic.site.mesh.inbound_reachability import InboundReachability, closed_reason, unreachable_reason
 from agent.logic.site.site_events_and_effects import CallEnded, Then
-from agent.wire.membership_records import Closed, Endpoint, SiteRecord
+from agent.wire.membership_records import Endpoint, InboundBlock, SiteRecord
 from agent.wire.mesh_calls import Declined, DialBack, DialedBack
 from tests.unit.logic.membership.hubs_and_shops import hub, members, shop
 from tests.unit.logic.membership.mesh_of_statements import site
 
 HERE = Endpoint("10.0.0.1", 7411, 7412)
-BOTH = Closed.MESH | Closed.DATA
+BOTH = InboundBlock.MESH | InboundBlock.DATA
 
 
 @dataclass
 class World:
     members: int = 5
-    told: list[Closed] = field(default_factory=list)
+    told: list[InboundBlock] = field(default_factory=list)
     asked: list[Then] = field(default_factory=list)
     is_metered: bool = False
     own: SiteRecord = field(default_factory=lambda: hub("me"))
@@ -51,7 +51,7 @@ class World:
         assert message == DialBack()
         self.asked.append(then)
 
-    def round(self, now: float, *votes: Closed | None) -> None:
+    def round(self, now: float, *votes: InboundBlock | None) -> None:
         """Everybody asked answers; None: an older version."""
         self.inbound.woke(now)
         asked, self.asked = self.asked, []
@@ -70,30 +70,30 @@ def test_before_its_ports_are_open_nobody_is_asked() -> None:
 
 def test_what_most_find_is_told_and_taken_back() -> None:
     world = World()
-    world.round(1.0, BOTH, BOTH, Closed(0))
+    world.round(1.0, BOTH, BOTH, InboundBlock(0))
     assert world.told == [BOTH]
     assert world.inbound.evidence == ("no answer", "no answer")
     again_at = world.inbound.wake_at()
     assert again_at - 1.0 == pytest.approx(module.CLOSED_PAUSE_S, rel=0.2)
-    world.round(again_at, Closed(0))  # one is asked, and the others when it finds something new
-    world.round(again_at, Closed(0), Closed(0), Closed(0))
-    assert world.told == [BOTH, Closed(0)]
+    world.round(again_at, InboundBlock(0))  # one is asked, and the others when it finds something new
+    world.round(again_at, InboundBlock(0), InboundBlock(0), InboundBlock(0))
+    assert world.told == [BOTH, InboundBlock(0)]
     assert world.inbound.evidence == ()
     assert world.inbound.wake_at() > again_at + module.CLOSED_PAUSE_S
 
 
 def test_one_site_whose_own_link_is_cut_does_not_decide() -> None:
     world = World()
-    world.round(1.0, BOTH, Closed(0), Closed(0))
+    world.round(1.0, BOTH, InboundBlock(0), InboundBlock(0))
     world.round(200.0, BOTH)
-    world.round(200.0, BOTH, Closed(0), None)
+    world.round(200.0, BOTH, InboundBlock(0), None)
     assert world.told == []
 
 
 def test_of_two_sites_the_other_one_decides() -> None:
     world = World(members=1)
-    world.round(1.0, Closed.DATA)
-    assert world.told == [Closed.DATA]
+    world.round(1.0, InboundBlock.DATA)
+    assert world.told == [InboundBlock.DATA]
 
 
 def test_no_answer_changes_nothing() -> None:
@@ -105,28 +105,28 @@ def test_no_answer_changes_nothing() -> None:
 
 def test_a_site_that_was_reached_often_is_checked_less_often_until_its_network_changes():
     world, now = World(), module.SOON_S
-    world.round(now, Closed(0), Closed(0), Closed(0))
+    world.round(now, InboundBlock(0), InboundBlock(0), InboundBlock(0))
     assert world.inbound.wake_at() - now <= 1.2 * module.OPEN_PAUSE_S
     while (now := world.inbound.wake_at()) < 3600:
-        world.round(now, Closed(0))
+        world.round(now, InboundBlock(0))
     assert 15 <= len(world.sites_asked) <= 22
     now = world.inbound.wake_at()
     world.round(now, BOTH)  # one is asked
     assert world.told == []
     assert world.inbound.wake_at() == now
-    world.round(now, BOTH, BOTH, Closed(0))
+    world.round(now, BOTH, BOTH, InboundBlock(0))
     assert world.told == [BOTH]
 
 
 def test_a_change_of_network_ends_the_long_pauses():
     world, now = World(), module.SOON_S
-    world.round(now, Closed(0), Closed(0), Closed(0))
+    world.round(now, InboundBlock(0), InboundBlock(0), InboundBlock(0))
     for _ in range(10):
         now = world.inbound.wake_at()
-        world.round(now, Closed(0))
+        world.round(now, InboundBlock(0))
     world.inbound.network_changed(now)
     now = world.inbound.wake_at()
-    world.round(now, Closed(0), Closed(0), Closed(0))
+    world.round(now, InboundBlock(0), InboundBlock(0), InboundBlock(0))
     assert world.inbound.wake_at() - now <= 1.2 * module.OPEN_PAUSE_S
 
 
@@ -154,13 +154,13 @@ def test_many_sites_do_not_ask_their_only_hub_at_once():
 
 def test_over_a_metered_link_others_are_asked_a_few_times_a_day():
     world = World(is_metered=True)
-    world.round(module.SOON_S, Closed(0), Closed(0), Closed(0))
+    world.round(module.SOON_S, InboundBlock(0), InboundBlock(0), InboundBlock(0))
     assert world.inbound.wake_at() > 4 * 3600
 
 
 def test_a_changed_network_is_looked_at_soon() -> None:
     world = World()
-    world.round(1.0, Closed(0), Closed(0), Closed(0))
+    world.round(1.0, InboundBlock(0), InboundBlock(0), InboundBlock(0))
     world.inbound.network_changed(10.0)
     assert world.inbound.wake_at() == 10.0 + module.SOON_S
 
@@ -169,10 +169,10 @@ def test_a_wrong_clock_closes_a_site_whatever_its_ports_do() -> None:
     world = World()
     world.inbound.set_clock_wrong(is_wrong=True, now=0.0)
     world.inbound.set_clock_wrong(is_wrong=True, now=1.0)
-    world.round(1.0, Closed(0), Closed(0), Closed(0))
-    assert world.told == [Closed.CLOCK]
+    world.round(1.0, InboundBlock(0), InboundBlock(0), InboundBlock(0))
+    assert world.told == [InboundBlock.CLOCK]
     world.inbound.set_clock_wrong(is_wrong=False, now=2.0)
-    assert world.told == [Closed.CLOCK, Closed(0)]
+    assert world.told == [InboundBlock.CLOCK, InboundBlock(0)]
 
 
 @pytest.mark.parametrize(
@@ -180,7 +180,7 @@ def test_a_wrong_clock_closes_a_site_whatever_its_ports_do() -> None:
     [
         (0, ""),
         (BOTH, "other sites cannot connect to its TCP port 7411 and 7412"),
-        (Closed.CLOCK, "its clock or its certificate is wrong"),
+        (InboundBlock.CLOCK, "its clock or its certificate is wrong"),
         (128, "it says that others cannot call it"),
     ],
 )
@@ -192,9 +192,9 @@ def test_a_site_with_private_addresses_presumes_that_public_members_cannot_call_
     world = World(own=shop("me", closed=0), public=("0",))
     world.inbound.members_changed(0.0)
     assert world.told == [BOTH]
-    world.round(1.0, Closed(0))
+    world.round(1.0, InboundBlock(0))
     world.inbound.members_changed(2.0)
-    assert world.told == [BOTH, Closed(0)]
+    assert world.told == [BOTH, InboundBlock(0)]
     assert world.sites_asked == [site("0")]
 
 
@@ -209,13 +209,13 @@ def test_what_neighbours_find_holds_only_until_the_hub_is_back():
     world = World(own=shop("me", closed=0), public=("0",))
     world.round(1.0, BOTH)
     world.known.update(members(hub("0"), **{"0": "dead"}))
-    world.round(20.0, Closed(0))
-    world.round(20.0, Closed(0), Closed(0), Closed(0))
+    world.round(20.0, InboundBlock(0))
+    world.round(20.0, InboundBlock(0), InboundBlock(0), InboundBlock(0))
     world.inbound.members_changed(21.0)
-    assert world.told == [BOTH, Closed(0)]
+    assert world.told == [BOTH, InboundBlock(0)]
     world.known.update(members(hub("0")))
     world.inbound.members_changed(22.0)
-    assert world.told == [BOTH, Closed(0), BOTH]
+    assert world.told == [BOTH, InboundBlock(0), BOTH]
     assert world.inbound.wake_at() == 22.0 + module.SOON_S
 
 
@@ -247,7 +247,7 @@ def test_a_hidden_site_is_unreachable_only_without_a_home():
 def test_a_hidden_member_at_a_public_address_does_not_overrule_the_neighbours():
     world = World(own=shop("me", closed=0), public=("0",))
     world.known.update(members(hub("0", closed=int(BOTH))))
-    world.round(1.0, Closed(0), Closed(0), Closed(0))
+    world.round(1.0, InboundBlock(0), InboundBlock(0), InboundBlock(0))
     world.inbound.members_changed(2.0)
     assert world.told == []
 
@@ -255,7 +255,7 @@ def test_a_hidden_member_at_a_public_address_does_not_overrule_the_neighbours():
 def test_a_hub_with_guests_stays_callable_if_its_only_witness_lacks_its_ip_version() -> None:
     world = World(members=1, links={site("shop")})
     world.round(1.0, BOTH)
-    assert world.told == [Closed.DATA]
+    assert world.told == [InboundBlock.DATA]
     world.links.clear()
     world.round(100.0, BOTH)
     assert world.told[-1] == BOTH

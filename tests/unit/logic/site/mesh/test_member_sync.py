@@ -11,11 +11,11 @@ from agent.foundation.state_machine_interface import Woke
 from agent.logic.identity.certificates import IssuerKey, issue_site, make_issuer, read_passport
 from agent.logic.identity.trust_log_entries import RemoveIssuer
 from agent.logic.identity.trust_log_signing import sign_entry
-from agent.logic.membership.events import PERIODIC, Heard
+from agent.logic.membership.events import PERIODIC, GossipReceived
 from agent.logic.site.mesh import member_sync
 from agent.logic.site.site_events_and_effects import CallReceived, Recertified, SyncRequested, TrustFetched
 from agent.wire.gossip import Gossip
-from agent.wire.membership_records import STATEMENTS, Accusation, Passport, Signed, SiteRecord
+from agent.wire.membership_records import STATEMENTS, Accusation, CertificateChain, Signed, SiteRecord
 from agent.wire.mesh_calls import CALLS, REPLIES, Introduction, Push, Reply, SyncReply
 from tests.unit.logic.site.sites_of_one_cluster import NOW, Node, World
 
@@ -145,7 +145,7 @@ def test_evidence_travels_unless_its_holder_may_have_been_cut_off(*, has_refuted
     pair.tell(pair.two, [accusation for subject in lost for accusation in accusations(accusers, subject)])
     if has_refuted:
         rumors = (accusations(accusers, pair.two)[0].record,)
-        pair.two.site.step(Heard(accusers[0].site.me, Gossip(rumors)), pair.now)
+        pair.two.site.step(GossipReceived(accusers[0].site.me, Gossip(rumors)), pair.now)
     pair.sync()
     assert {pair.one.site.swim.is_condemned(node.site.me) for node in lost} == {not has_refuted}
 
@@ -157,10 +157,10 @@ def test_a_record_without_a_passport_makes_no_stranger_a_member() -> None:
     assert len(pair.one.site.swim.members()) == 1
 
 
-def issued(node: Node, issuer: IssuerKey, hours: int) -> Passport:
+def issued(node: Node, issuer: IssuerKey, hours: int) -> CertificateChain:
     at = NOW + timedelta(hours=hours)
     leaf = issue_site(issuer, node.private.public_key(), node.site.identity.claims, at)
-    return Passport((leaf, issuer.certificate))
+    return CertificateChain((leaf, issuer.certificate))
 
 
 @pytest.mark.parametrize("behind", ["one", "two"])

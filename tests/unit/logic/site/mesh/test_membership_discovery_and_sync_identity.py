@@ -10,7 +10,7 @@ from agent.logic.identity.certificates import Identity, issue_site, read_passpor
 from agent.logic.site.gateway_view import view_of
 from agent.logic.site.restored_state import VOTING_BARRED_KEY
 from agent.logic.site.site_events_and_effects import CallReceived, MeshLeft, Recertified
-from agent.wire.membership_records import STATEMENTS, Endpoint, Passport, Signed, SiteRecord
+from agent.wire.membership_records import STATEMENTS, CertificateChain, Endpoint, Signed, SiteRecord
 from agent.wire.mesh_calls import Ballot, Declined, Introduction, Prepare, Push, SyncRequest
 from tests.unit.logic.site.sites_of_one_cluster import NOW, Node, World, a_job
 
@@ -31,12 +31,12 @@ def trio(world: World) -> list[Node]:
     return nodes
 
 
-def certified(world: World, node: Node, **claimed: object) -> tuple[Identity, Passport]:
+def certified(world: World, node: Node, **claimed: object) -> tuple[Identity, CertificateChain]:
     """A certificate of the same key, issued an hour later."""
     claims = replace(node.site.identity.claims, **claimed)
     key, issuer = node.private.public_key(), world.keys.issuer
     leaf = issue_site(issuer, key, claims, NOW + timedelta(hours=1))
-    passport = Passport((leaf, issuer.certificate))
+    passport = CertificateChain((leaf, issuer.certificate))
     return read_passport(passport, world.keys.root.certificate), passport
 
 

@@ -7,7 +7,7 @@ import pytest
 from agent.logic.site.gateway_view import view_of
 from agent.logic.site.site_events_and_effects import Ask, BlobStored, ModelFailed
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.mesh_calls import InventoriesWanted
+from agent.wire.mesh_calls import InventoriesRequest
 from tests.unit.logic.site.sites_of_one_cluster import Node, World, deployment, model
 
 COUNT = 300
@@ -28,7 +28,7 @@ def seen(at: Node, of: Node) -> set[bytes]:
 
 
 def calls(node: Node) -> list[Ask]:
-    return [ask for ask in node.asked if isinstance(ask.message, InventoriesWanted)]
+    return [ask for ask in node.asked if isinstance(ask.message, InventoriesRequest)]
 
 
 @pytest.mark.slow

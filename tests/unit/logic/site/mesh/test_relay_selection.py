@@ -1,7 +1,7 @@
 """All sites choose the same relays for a site that they cannot reach."""
 
 from agent.logic.site.mesh.relay_selection import relays
-from agent.wire.membership_records import Closed
+from agent.wire.membership_records import InboundBlock
 from tests.unit.logic.membership.hubs_and_shops import hub, members
 from tests.unit.logic.membership.mesh_of_statements import site
 
@@ -20,7 +20,7 @@ def test_their_order_depends_on_nothing_but_who_lives() -> None:
 
 
 def test_who_is_dead_or_cannot_be_called_connects_nobody() -> None:
-    three = [hub("a"), hub("b"), hub("c", closed=Closed.DATA)]
+    three = [hub("a"), hub("b"), hub("c", closed=InboundBlock.DATA)]
     assert ordered("s", three, a="dead", b="suspect") == ()
 
 

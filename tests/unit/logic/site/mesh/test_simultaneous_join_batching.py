@@ -1,11 +1,11 @@
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.site.mesh.simultaneous_join_batching import QUIET_S, WAIT_MAX_S, WAITING_MAX, JoinBatching
-from agent.wire.membership_records import Passport, Signed
+from agent.wire.membership_records import CertificateChain, Signed
 from agent.wire.mesh_calls import Introduction, SyncRequest
 from tests.unit.logic.site.sites_of_one_cluster import World
 
-REQUEST = SyncRequest(Introduction(Passport((b"leaf", b"issuer")), Signed(b"record", bytes(64))), (), ())
+REQUEST = SyncRequest(Introduction(CertificateChain((b"leaf", b"issuer")), Signed(b"record", bytes(64))), (), ())
 
 
 def site(number: int) -> SiteId:

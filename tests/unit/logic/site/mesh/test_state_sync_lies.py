@@ -15,7 +15,7 @@ import pytest
 from agent.foundation.errors import Malformed
 from agent.logic.site.site_events_and_effects import Ask, CallEnded, CallReceived, SendReply, SiteEffect
 from agent.wire.catalog_documents import Document
-from agent.wire.membership_records import STATEMENTS, Accusation, Passport, Signed, SiteRecord
+from agent.wire.membership_records import STATEMENTS, Accusation, CertificateChain, Signed, SiteRecord
 from agent.wire.mesh_calls import CALLS, REPLIES, Introduction, MetricCounts, Reply
 from agent.wire.messagepack_codec import AtMost, Length, Range
 from tests.unit.logic.site.sites_of_one_cluster import Node, World, a_job, deployment, model
@@ -77,7 +77,7 @@ class Liar:
         random = self.random
         if kind is Signed and random.random() < 0.8:
             return self._signed()
-        if kind is Passport and random.random() < 0.9:
+        if kind is CertificateChain and random.random() < 0.9:
             return random.choice(self._world.nodes).passport
         if kind is Introduction and random.random() < 0.3:
             return Introduction(self._me.passport, self._signed())

@@ -9,11 +9,11 @@ from agent.logic.identity.certificates import make_issuer
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import AddIssuer, RemoveIssuer, RevokeSite, seal_entry
 from agent.logic.identity.trust_log_signing import sign_entry, sign_mend, sign_revocation
-from agent.logic.membership.events import Heard
+from agent.logic.membership.events import GossipReceived
 from agent.logic.site.mesh.state_sync import TRUST_PER_MESSAGE_MAX, digest8
 from agent.logic.site.site_events_and_effects import CallReceived, SendReply, TrustChanged, TrustFetched, TrustSubmitted
 from agent.wire.gossip import Ping
-from agent.wire.mesh_calls import Declined, IssuerKeyWanted, SyncReply, SyncRequest
+from agent.wire.mesh_calls import Declined, IssuerKeyRequest, SyncReply, SyncRequest
 from tests.unit.logic.site.sites_of_one_cluster import NOW, Node, World, remembered
 
 
@@ -78,7 +78,7 @@ def test_what_a_revoked_site_says_changes_nothing() -> None:
     world.run(10)
     signed = gone.site.swim.signed
     before = dict(one.site.swim.members())
-    one.site.step(Heard(two.site.me, Ping(1, (signed,))), world.now)
+    one.site.step(GossipReceived(two.site.me, Ping(1, (signed,))), world.now)
     assert gone.site.me not in one.site.swim.members()
     assert set(before) == set(one.site.swim.members())
     introduction = gone.site.state_sync.introduction(gone.site.me)
@@ -251,6 +251,6 @@ def test_what_comes_with_a_renewal_counts_as_what_comes_by_sync() -> None:
 def test_issuer_keys_are_files_so_the_machine_itself_has_none() -> None:
     world = World()
     one, two = meeting(world, 2)
-    effects = one.site.step(CallReceived(1, two.site.me, IssuerKeyWanted()), world.now)
+    effects = one.site.step(CallReceived(1, two.site.me, IssuerKeyRequest()), world.now)
     (answer,) = (effect for effect in effects if isinstance(effect, SendReply))
     assert isinstance(answer.reply, Declined)

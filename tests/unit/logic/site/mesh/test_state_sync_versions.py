@@ -18,7 +18,7 @@ from agent.wire.capability_levels import BITS_FOR_OLDER_SITES
 from agent.wire.catalog_documents import Key, Stamp, UnknownDocument
 from agent.wire.documents.kinds import key_of
 from agent.wire.limits import OLDER_SITES_MAX
-from agent.wire.membership_records import Closed, Feature
+from agent.wire.membership_records import Feature, InboundBlock
 from agent.wire.mesh_calls import SyncRequest
 from agent.wire.messagepack_codec import Tagged
 from tests.unit.logic.site.sites_of_one_cluster import OFFSET_S, Node, World, a_job, deployment, model, remembered
@@ -142,7 +142,7 @@ def test_a_hub_stays_open_when_all_clocks_jump_together() -> None:
 
 def test_a_hub_that_is_outvoted_opens_again_when_it_no_longer_hears_the_other_clocks() -> None:
     world, hub = hub_after_a_jump(1)
-    assert hub.site.inbound.closed == Closed.CLOCK
+    assert hub.site.inbound.closed == InboundBlock.CLOCK
     world.down = {node.site.me for node in world.nodes[1:]}
     world.run(301.0)
     world.feed(hub, WallClock(OFFSET_S + 86_400))

@@ -12,7 +12,7 @@ import pytest
 
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.state.events import FetchBlob
-from agent.logic.site.models.blob_search import SOURCES_MAX, BlobSearch, Leads
+from agent.logic.site.models.blob_search import SOURCES_MAX, BlobSearch, LocationHints
 from agent.logic.site.site_events_and_effects import BlobStored, CallEnded, PauseFetch, Submitted
 from agent.wire.catalog_documents import Body
 from agent.wire.mesh_calls import Have, HaveReply
@@ -37,7 +37,7 @@ class Crowd:
         self._searches: dict[SiteId, BlobSearch] = {}
         self._due, self._order = [], count()
 
-    def find(self, site: SiteId, leads: Leads, after_s: float = 0.0) -> None:
+    def find(self, site: SiteId, leads: LocationHints, after_s: float = 0.0) -> None:
         if site not in self._searches:
             swim = SimpleNamespace(
                 members=lambda: self.members,
@@ -87,7 +87,7 @@ def test_a_thousand_sites_fetch_from_each_other_and_few_from_the_origin() -> Non
     origin, *others = crowd.ids
     crowd.held_at[origin] = 0.0
     for site in others:
-        crowd.find(site, Leads((), [origin], fetchers=others), crowd.rng.uniform(0.0, 2.0))
+        crowd.find(site, LocationHints((), [origin], fetchers=others), crowd.rng.uniform(0.0, 2.0))
     crowd.run()
     assert len(crowd.held_at) == 1000
     assert crowd.now < 10.0
@@ -99,7 +99,7 @@ def test_the_last_site_of_the_line_turns_to_the_origin_if_those_in_front_never_f
     crowd = Crowd(1000)
     origin, *others = crowd.ids
     crowd.held_at[origin] = 0.0
-    crowd.find(others[-1], Leads((), [origin], fetchers=others))
+    crowd.find(others[-1], LocationHints((), [origin], fetchers=others))
     crowd.run()
     assert crowd.held_at[others[-1]] < 10.0
 
@@ -109,7 +109,7 @@ def test_the_only_holder_is_found_in_one_search_although_the_origin_is_dead(hold
     crowd = Crowd(1000)
     crowd.members[crowd.ids[0]].state = "dead"
     crowd.held_at[crowd.ids[holder]] = 0.0
-    crowd.find(crowd.ids[-1], Leads((), crowd.ids[:1]))
+    crowd.find(crowd.ids[-1], LocationHints((), crowd.ids[:1]))
     crowd.run()
     assert crowd.ids[-1] in crowd.held_at
     assert not crowd.failed
@@ -121,7 +121,7 @@ def test_sites_that_all_want_a_file_without_origin_divide_the_members_among_them
     crowd.held_at[holder] = 0.0
     others = [site_id for site_id in crowd.ids if site_id != holder]
     for site in others:
-        crowd.find(site, Leads((), fetchers=others))
+        crowd.find(site, LocationHints((), fetchers=others))
     crowd.run()
     assert len(crowd.held_at) > 1
     assert max(crowd.contacts.values()) <= SOURCES_MAX
@@ -130,13 +130,13 @@ def test_sites_that_all_want_a_file_without_origin_divide_the_members_among_them
 def test_later_searches_for_a_lost_file_ask_few_members_and_other_ones_each_time() -> None:
     crowd = Crowd(200)
     me = crowd.ids[0]
-    crowd.find(me, Leads(()))
+    crowd.find(me, LocationHints(()))
     crowd.run()
     assert crowd.failed == [me]
     crowd.held_at[crowd.ids[150]] = 0.0
     for _ in range(200 // SOURCES_MAX + 1):
         crowd.contacts.clear()
-        crowd.find(me, Leads(()))
+        crowd.find(me, LocationHints(()))
         crowd.run()
         assert crowd.contacts[me] <= SOURCES_MAX + 1
     assert me in crowd.held_at
@@ -148,7 +148,7 @@ def test_a_holder_that_answers_but_sends_nothing_does_not_hide_another() -> None
     crowd.held_at |= {origin: 0.0, crowd.ids[50]: 0.0}
     crowd.sending_nothing.add(origin)
     for _ in range(100 // SOURCES_MAX + 2):
-        crowd.find(me, Leads((), [origin]))
+        crowd.find(me, LocationHints((), [origin]))
         crowd.run()
     assert me in crowd.held_at
 
@@ -159,7 +159,7 @@ def test_a_metered_holder_ends_a_search_only_if_no_other_site_has_the_file(has_w
     metered, wired, me = crowd.ids[0], crowd.ids[30], crowd.ids[39]
     crowd.members[metered].record = SimpleNamespace(endpoint=None, is_metered=True, closed=0)
     crowd.held_at |= dict.fromkeys([metered, wired] if has_wired_holder else [metered], 0.0)
-    crowd.find(me, Leads(()))
+    crowd.find(me, LocationHints(()))
     crowd.run()
     assert me in crowd.held_at
     assert crowd.readers[wired] == has_wired_holder
@@ -212,7 +212,7 @@ def test_a_fetch_finds_the_wired_origin_among_metered_holders_and_pauses_when_it
         members=lambda: crowd.members, record=SimpleNamespace(site=me), distance_s=lambda _: None, is_metered=True
     )
     search = BlobSearch(swim, SimpleNamespace(issuer_sites=list), crowd.rng, effects.append, None)
-    search.find(BLOB, Leads((), [origin], lambda: holders), 1, must_pause=lambda now: now >= 60)
+    search.find(BLOB, LocationHints((), [origin], lambda: holders), 1, must_pause=lambda now: now >= 60)
     fetch = effects.pop()
     assert [site for site, _ in fetch.sources if site not in fetch.metered] == [origin]
     while not effects:

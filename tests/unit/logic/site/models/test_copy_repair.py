@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from agent.daemon.core.findings import Reader
+from agent.daemon.core.findings import Audience
 from agent.daemon.models.file_copies import check_copies
 from agent.logic.membership.settings import Settings
 from agent.logic.site.site_events_and_effects import BlobDamaged, BlobFailed, BlobsFull, BlobStored, FetchBlob
 from agent.wire.capability_levels import Capability
 from agent.wire.mesh_calls import Declined, Have
-from agent.wire.spare_messages import FilesLost, SpareWanted
+from agent.wire.spare_messages import FilesLost, SpareRequest
 from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model, remembered
 
 MODEL = model()
@@ -43,12 +43,12 @@ def holders(world, version=MODEL):
 def alerts(world):
     running = (node for node in world.nodes if node.site.me not in world.down)
     findings = (finding for node in running for finding in check_copies(node.site, world.now))
-    return " ".join(found.evidence for found in findings if found.needs_attention and Reader.ALERTS in found.readers)
+    return " ".join(found.evidence for found in findings if found.needs_attention and Audience.ALERTS in found.readers)
 
 
 def calls(world):
     return [
-        ask for node in world.nodes for ask in node.asked if isinstance(ask.message, Have | SpareWanted | FilesLost)
+        ask for node in world.nodes for ask in node.asked if isinstance(ask.message, Have | SpareRequest | FilesLost)
     ]
 
 
@@ -108,7 +108,7 @@ def test_a_copy_waits_for_a_site_in_the_right_jurisdiction(world, residency, jur
     first, abroad = world.fleet("DE", "FR")
     push(world, model(residency=residency), jurisdictions=jurisdictions)
     assert "site-1 has the last copy of m:1" in alerts(world)
-    reply = abroad.site.site_blobs.copy_repair.answer(first.site.me, SpareWanted("m", "1"), world.now)
+    reply = abroad.site.site_blobs.copy_repair.answer(first.site.me, SpareRequest("m", "1"), world.now)
     assert isinstance(reply, Declined)
     world.run(120)
     domestic = join(world)

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.logic.catalog.deployment_site_matching import Abilities
+from agent.logic.catalog.deployment_site_matching import SiteResources
 from agent.logic.site.models.handovers import PATIENCE_S, STRANDED_S
 from agent.logic.site.site_events_and_effects import BlobStored, FetchBlob, UnloadModel
 from agent.wire.gateway_control_messages import model_key
@@ -26,7 +26,7 @@ class SlowDownloads(World):
 def world():
     world = SlowDownloads()
     first = world.add("FR")
-    for abilities in (Abilities(accelerators=1), Abilities()):
+    for abilities in (SiteResources(accelerators=1), SiteResources()):
         world.meet(world.add(abilities=abilities), first)
     world.run(3)
     world.feed(first, BlobStored(model().manifest))

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from agent.drivers.system.clock import second_of_day
-from agent.logic.catalog.deployment_site_matching import Abilities
+from agent.logic.catalog.deployment_site_matching import SiteResources
 from agent.logic.routing.explain import explain
 from agent.logic.routing.router import Router
 from agent.logic.routing.site_eligibility import RoutingRequest, evaluate_local, resolve
@@ -111,7 +111,7 @@ def test_a_version_that_lacks_memory_is_tried_once_without_the_old_one(fleet, fi
 
 @pytest.mark.parametrize(("memory_mib", "stage"), [(1000, ""), (2000, "ready")])
 def test_two_versions_are_loaded_together_only_if_they_fit(memory_mib, stage):
-    fleet = SlowShop(abilities=Abilities(memory_bytes=memory_mib << 20))
+    fleet = SlowShop(abilities=SiteResources(memory_bytes=memory_mib << 20))
     assert fleet.answer() == "1"
     fleet.is_loading_slow = True
     fleet.download("2")

@@ -4,7 +4,7 @@ from agent.foundation.ids import JobId
 from agent.logic.federation.state import events as job
 from agent.logic.federation.state.job_register_transitions import blob_digest
 from agent.logic.site.site_events_and_effects import BlobStored, CallReceived, SendReply
-from agent.wire.mesh_calls import Declined, Keep, LetFetch
+from agent.wire.mesh_calls import AllowFetch, Declined, Keep
 from tests.unit.logic.site.sites_of_one_cluster import World, a_job
 
 
@@ -51,7 +51,7 @@ def test_no_call_of_a_member_opens_up_an_update() -> None:
     for _ in range(2):
         keep = Keep(JobId("open-00000001"), (update, left_over))
         world.feed(one, CallReceived(7, other.site.me, keep))
-    call = CallReceived(8, other.site.me, LetFetch(JobId("open-00000001"), (other.site.me,)))
+    call = CallReceived(8, other.site.me, AllowFetch(JobId("open-00000001"), (other.site.me,)))
     (reply,) = (found.reply for found in one.site.step(call, world.now) if isinstance(found, SendReply))
     assert isinstance(reply, Declined)
     assert [one.site.labels.readers(blob) for blob in (update, left_over)] == [(aggregator.site.me,), ()]

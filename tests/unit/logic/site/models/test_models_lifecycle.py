@@ -11,7 +11,7 @@ from agent.logic.bundles.locked_wheels import Wheel
 from agent.logic.federation.state.events import ReadBlob
 from agent.logic.site.code_permission import CodePermission
 from agent.logic.site.models.lifecycle import CRASHES_MAX, SiteModels
-from agent.logic.site.site_events_and_effects import LoadModel, Noted, Persist, UnloadModel
+from agent.logic.site.site_events_and_effects import LoadModel, LogMessage, Persist, UnloadModel
 from agent.logic.site.transfer_hours import DAY_S, TransferHours
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
@@ -131,7 +131,7 @@ def test_a_model_that_crashes_the_worker_is_counted_durably_and_quarantined() ->
 def test_a_worker_that_is_gone_takes_its_sessions_with_it() -> None:
     place = loading()
     (noted,) = place.site_models.ready(KEY, ("CPU",), "{}", 5)
-    assert isinstance(noted, Noted)
+    assert isinstance(noted, LogMessage)
     assert place.site_models.worker_down("killed", {KEY}, 1, is_any_up=False) == []
     assert (place.site_models.items[KEY].stage, place.site_models.items[KEY].reason) == ("held", "killed")
     assert place.site_models.worker_up(1) == [LoadModel(KEY, version())]
@@ -250,7 +250,7 @@ def test_code_is_served_without_a_model_worker_from_its_approval_until_that_is_r
     models = SiteModels({digest}.__contains__, lambda _: None, {}, permission=permission)
     read, noted = models.want([code], 0)
     assert read == ReadBlob(digest, is_start=True)
-    assert isinstance(noted, Noted)
+    assert isinstance(noted, LogMessage)
     assert "atoll code approve" in noted.text
     item = models.items[KEY]
     assert (item.stage, item.is_forbidden) == ("refused", True)

@@ -7,7 +7,13 @@ import pytest
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.site.gateway_view import view_of
-from agent.logic.site.site_events_and_effects import DrainRequested, Judged, LoadMeasured, ModelFailed, ModelOverridden
+from agent.logic.site.site_events_and_effects import (
+    AccuracyRequirement,
+    DrainRequested,
+    LoadMeasured,
+    ModelFailed,
+    ModelOverridden,
+)
 from agent.wire.catalog_documents import Deployment, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage
@@ -303,7 +309,7 @@ def test_a_version_is_judged_by_what_its_rollout_says_and_the_previous_one_is_no
     world.submit(one, replace(deployment("2"), rollout=terms))
     world.run(5)
     judged = {load.version.version: load.judged for load in one.loaded}
-    assert judged == {"1": None, "2": Judged("digits", 0.9)}
+    assert judged == {"1": None, "2": AccuracyRequirement("digits", 0.9)}
 
 
 def test_a_rollout_takes_four_records_of_a_site() -> None:

@@ -15,7 +15,7 @@ const labelText = (label) => (Array.isArray(label) ? `${label.length} boxes` : t
 export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
 /**
- * @param {Api.Dispute} dispute
+ * @param {Api.Disagreement} dispute
  * @param {"served" | "candidate"} side
  */
 function answerText(dispute, side) {
@@ -31,7 +31,7 @@ export function reviewPanel(site, dataset, onDecided) {
   /** @type {`/1/samples/${string}/review`} */
   const path = `/1/samples/${encodeURIComponent(dataset)}/review`;
   const [heading, findings, note] = [element("h3"), element("div"), element("p", { class: "hint" })];
-  /** @type {Table<Api.Dispute>} */
+  /** @type {Table<Api.Disagreement>} */
   const list = table({
     caption: "Cases on which the versions differ",
     key: (row) => `${row.device ?? row.sample} ${row.start_s}`,

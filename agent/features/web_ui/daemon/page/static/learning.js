@@ -30,7 +30,7 @@ function driftBadge(drift) {
   return drift.since_s ? badge("warning", "drifting") : badge("good", "steady");
 }
 
-/** @param {Api.QualityFigures | Api.QualityAlert} figures */
+/** @param {Api.QualityMetrics | Api.QualityAlert} figures */
 const source = (figures) => (figures.is_model_labelled ? " (model-labelled)" : "");
 const metricName = (metric) => metric?.replace("_", " ") ?? "";
 /** @param {Api.ShownComparison} comparison */
@@ -65,8 +65,8 @@ function alertText(alert, metric) {
 
 /**
  * A line for each source of labels that has figures. A period without one is a gap.
- * @param {Api.QualityFigures[]} history
- * @param {(figures: Api.QualityFigures) => number} value
+ * @param {Api.QualityMetrics[]} history
+ * @param {(figures: Api.QualityMetrics) => number} value
  */
 function lines(history, name, value) {
   return [false, true]
@@ -82,7 +82,7 @@ function qualityPanel() {
   const recall = chart("Recall of each class, %", "Recall", { high: 100 });
   const shares = chart("Shares of the predictions, %", "Share", { empty: "No whole day yet" });
   const note = element("p", { class: "hint" });
-  /** @type {Table<Api.QualityFigures & {recall: string}>} */
+  /** @type {Table<Api.QualityMetrics & {recall: string}>} */
   const list = table({
     caption: "Quality by version",
     key: (row) => row.version + source(row),
@@ -109,7 +109,7 @@ function qualityPanel() {
     const alerted = (kind) => quality.alerts.filter((alert) => alert.kind === kind).map((alert) => alert.name);
     const first = (kind, names) => [...new Set([...alerted(kind), ...names])].filter((name) => names.includes(name));
     const classes = first("recall", weakest).slice(0, CLASSES_MAX);
-    /** @param {Api.QualityFigures} row */
+    /** @param {Api.QualityMetrics} row */
     const recallOf = (row, name) => (Object.hasOwn(row.recalls, name) ? 100 * row.recalls[name] : null);
     list.update(quality.versions.map((row) => ({ ...row, recall: classes.map((name) => `${name}: ${number(recallOf(row, name), "%")}`).join(", ") })));
     metric.update(lines(history, metricName(quality.metric), (figures) => figures.value));

@@ -11,7 +11,7 @@ import { legend, siteMap } from "./site_map.js";
 
 /** @typedef {{name: string, versions: Api.VersionLine[], shown?: Api.VersionLine, others?: object, letters?: string, trouble?: number, figures?: Api.RequestTotals}} Model */
 /** @typedef {Api.ModelOverview & {grouped: Model[], isPart: boolean}} Overview */
-/** @typedef {Api.SiteWithFigures & {version: string, rate: number, errors: number, p99: number}} Place */
+/** @typedef {Api.SiteWithMetrics & {version: string, rate: number, errors: number, p99: number}} Place */
 
 const DEPLOY = "-deploy"; // no model can have this name
 const ROWS = 60;
@@ -326,7 +326,7 @@ function showModel(place, site, name) {
 
 /**
  * @param {Api.ShownVersion} version
- * @param {Api.SiteWithFigures} one
+ * @param {Api.SiteWithMetrics} one
  * @returns {Place}
  */
 function row(version, one, windowS) {
@@ -336,7 +336,7 @@ function row(version, one, windowS) {
 
 /**
  * @param {Place} one
- * @param {keyof Api.RequestFigures & `${string}_by_sample`} key
+ * @param {keyof Api.RequestMetrics & `${string}_by_sample`} key
  */
 function series(one, key, convert, /** @type {Api.ModelDetails} */ { sample_s, versions }) {
   const values = one.figures[key];
@@ -361,7 +361,7 @@ function device(row) {
 
 /**
  * @param {Place} row
- * @param {keyof Api.RequestFigures} key
+ * @param {keyof Api.RequestMetrics} key
  */
 function withLine(row, key, text) {
   const values = row.figures?.[key];

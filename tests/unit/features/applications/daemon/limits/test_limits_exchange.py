@@ -3,7 +3,7 @@
 from unittest.mock import Mock
 
 from agent.features.applications.daemon.limits.exchange import Exchange
-from agent.wire.limit_messages import CoordinatorUnheard, LimitReports
+from agent.wire.limit_messages import CoordinatorUnreachable, LimitReports
 
 
 def test_each_application_learns_of_the_cut_while_a_call_to_their_coordinator_hangs():
@@ -16,4 +16,4 @@ def test_each_application_learns_of_the_cut_while_a_call_to_their_coordinator_ha
     exchange.last = Mock()
     for name in ("bank", "shop"):
         exchange.receive(LimitReports((Mock(application=name),)))
-    assert posted == [CoordinatorUnheard(("bank",)), CoordinatorUnheard(("shop",))]
+    assert posted == [CoordinatorUnreachable(("bank",)), CoordinatorUnreachable(("shop",))]

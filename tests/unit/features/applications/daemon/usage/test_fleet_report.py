@@ -22,7 +22,7 @@ from agent.logic.serving.error_responses import TooLarge
 from agent.logic.training.origin_policy import OPERATOR, Recipient
 from agent.wire.limit_messages import Limit
 from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
-from agent.wire.usage_records import Gap, SumsWanted
+from agent.wire.usage_records import Gap, UsageSumsRequest
 from tests.unit.usage_samples import NOW, ONE, draft, key, site_id
 
 
@@ -112,7 +112,7 @@ async def test_a_restricted_ledger_is_withheld_even_from_a_site_that_knows_its_i
     assert summary(await sites.report()) == (2, False)
     ids = tuple(head.ledger.id for head in await sites.usage["hub"].use(UsageStore.list_heads))
     with pytest.raises(Withheld):
-        await sites.ask("hub", USAGE_SUMS, pack_json(SumsWanted((), ids)))
+        await sites.ask("hub", USAGE_SUMS, pack_json(UsageSumsRequest((), ids)))
 
 
 async def test_after_damage_the_copy_and_new_requests_count_and_the_report_says_so(sites, tmp_path):

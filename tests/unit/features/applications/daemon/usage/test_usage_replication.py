@@ -7,16 +7,16 @@ from types import SimpleNamespace
 import pytest
 
 from agent.features.applications.daemon.usage import site_usage
-from agent.features.applications.daemon.usage.replication import UsageCopies
+from agent.features.applications.daemon.usage.replication import UsageReplication
 from agent.features.applications.drivers.usage_store import UsageStore
 from agent.features.applications.logic.usage.gaps import make_gap
-from agent.features.applications.logic.usage.replication_plan import Keeper
+from agent.features.applications.logic.usage.replication_plan import ReplicaHolder
 from agent.wire.usage_records import Gap
 from tests.unit.features.applications.daemon.usage.test_fleet_report import PLACES, SitesAbroad, summary
 from tests.unit.usage_samples import NOW, ONE, draft, key, site_id
 
 
-class Paris(UsageCopies):
+class Paris(UsageReplication):
     """The only site in France."""
 
     def __init__(self, folder):
@@ -33,7 +33,7 @@ class Paris(UsageCopies):
         super().__init__(site, None, self.usage, folder)
 
     def _list_keepers(self):
-        return [Keeper(site_id(name), PLACES[name], name.encode()) for name in self.living]
+        return [ReplicaHolder(site_id(name), PLACES[name], name.encode()) for name in self.living]
 
     async def _call(self, keeper, parts):
         return await self.fleet.usage[keeper.run.decode()].use(partial(UsageStore.merge, parts=parts))

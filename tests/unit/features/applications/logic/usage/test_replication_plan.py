@@ -1,12 +1,17 @@
 """Which sites get copies of a ledger."""
 
-from agent.features.applications.logic.usage.replication_plan import AWAY_S_MAX, METERED_EVERY_S, CopyPlan, Keeper
+from agent.features.applications.logic.usage.replication_plan import (
+    AWAY_S_MAX,
+    METERED_EVERY_S,
+    ReplicaHolder,
+    ReplicationPlan,
+)
 from agent.wire.usage_records import LedgerHead
 from tests.unit.usage_samples import NOW, draft, site_id
 
 HEAD = LedgerHead(draft(), 5, NOW)
-HUBS = [Keeper(site_id(f"hub-{number}"), "DE", b"") for number in range(4)]
-SHOPS = [Keeper(site_id(f"shop-{number}"), "FR", b"", is_metered=True) for number in range(4)]
+HUBS = [ReplicaHolder(site_id(f"hub-{number}"), "DE", b"") for number in range(4)]
+SHOPS = [ReplicaHolder(site_id(f"shop-{number}"), "FR", b"", is_metered=True) for number in range(4)]
 
 
 def copy(plan, keepers, now=0, head=HEAD):
@@ -17,7 +22,7 @@ def copy(plan, keepers, now=0, head=HEAD):
 
 
 def test_two_unmetered_sites_get_each_change_and_an_idle_site_calls_nobody():
-    plan = CopyPlan()
+    plan = ReplicationPlan()
     chosen = copy(plan, SHOPS + HUBS)
     assert len(chosen) == len(chosen & set(HUBS)) == 2
     assert not copy(plan, SHOPS + HUBS, 1e6)
@@ -25,7 +30,7 @@ def test_two_unmetered_sites_get_each_change_and_an_idle_site_calls_nobody():
 
 
 def test_a_restarted_site_is_asked_again_and_one_that_stays_away_is_replaced():
-    plan = CopyPlan()
+    plan = ReplicationPlan()
     first, second = copy(plan, HUBS)
     others = [hub for hub in HUBS if hub != first]
     restarted = first._replace(run=b"next")
@@ -36,14 +41,14 @@ def test_a_restarted_site_is_asked_again_and_one_that_stays_away_is_replaced():
 
 
 def test_a_site_that_fails_is_passed_over():
-    plan = CopyPlan()
+    plan = ReplicationPlan()
     first, _ = plan.choose([HEAD], HUBS, (), 0)
     plan.fail(first, 0)
     assert len(copy(plan, HUBS, 10) - {first}) == 2
 
 
 def test_one_metered_site_gets_rare_copies_if_the_residency_allows_no_other():
-    plan = CopyPlan()
+    plan = ReplicationPlan()
     (shop,) = copy(plan, HUBS + SHOPS, head=LedgerHead(draft(labels=(("DE", "FR"), ("FR",))), 5, NOW))
     assert shop in SHOPS
     assert not plan.may_call(shop, 10, is_metered=False)
@@ -51,13 +56,13 @@ def test_one_metered_site_gets_rare_copies_if_the_residency_allows_no_other():
 
 
 def test_usage_under_a_privacy_floor_is_not_copied():
-    assert not copy(CopyPlan(), HUBS, head=LedgerHead(draft(has_floor=True), 5, NOW))
+    assert not copy(ReplicationPlan(), HUBS, head=LedgerHead(draft(has_floor=True), 5, NOW))
 
 
 def test_the_ledger_of_a_retired_site_does_not_spread_through_the_fleet():
-    fleet = {Keeper(site_id(f"site-{number}"), "DE", b"") for number in range(100)}
-    holders = copy(CopyPlan(), list(fleet))
+    fleet = {ReplicaHolder(site_id(f"site-{number}"), "DE", b"") for number in range(100)}
+    holders = copy(ReplicationPlan(), list(fleet))
     for _ in range(5):
         for holder in list(holders):
-            holders |= copy(CopyPlan(), list(fleet - {holder}))
+            holders |= copy(ReplicationPlan(), list(fleet - {holder}))
     assert len(holders) == 3

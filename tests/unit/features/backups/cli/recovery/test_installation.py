@@ -17,7 +17,7 @@ from agent.features.backups.cli.recovery.installation import install_site, resto
 from agent.features.backups.cli.recovery.report import Report
 from agent.features.backups.cli.recovery.sources import Source, copy_own_state
 from agent.features.backups.cli.recovery.workspace import Workspace
-from agent.features.erasure.settings import ErasurePart
+from agent.features.erasure.settings import ErasureSection
 from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person, write_journal
 from agent.features.learning.drivers.sample_store import WAITING, Sample, SampleStore
 from agent.foundation.database_write_requests import Put
@@ -133,7 +133,7 @@ def test_a_file_that_only_says_where_a_new_machine_listens_is_completed_from_the
 
     settings = load(config)
     assert (settings.listen.mesh_host, settings.listen.http_tokens) == ("127.0.0.2", "always")
-    assert settings.get_section(ErasurePart).admins
+    assert settings.get_section(ErasureSection).admins
 
 
 def test_a_repeated_recovery_does_not_take_the_backups_samples_for_the_machines_own(workspace):

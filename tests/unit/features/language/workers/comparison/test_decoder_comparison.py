@@ -13,7 +13,7 @@ import torch
 from agent.features.language.cli.language_conversion import converted
 from agent.features.language.logic.attention_window import BEYOND_WINDOW
 from agent.features.language.workers.comparison.conversion_check import verdict
-from agent.features.language.workers.comparison.conversion_findings import Order
+from agent.features.language.workers.comparison.conversion_findings import ComparisonRequest
 from agent.features.language.workers.convert.decoder_export import main
 from agent.features.language.workers.convert.weight_rounding import BITS
 from agent.logic.serving.onnx.metadata_props import read_notes
@@ -22,7 +22,7 @@ from tests.unit.workers.tiny_generators import TEMPLATE, add_tokenizer, change_c
 pytestmark = pytest.mark.slow
 
 
-def order_of(folder: Path, precision: str = "int4", **notes: str) -> Order:
+def order_of(folder: Path, precision: str = "int4", **notes: str) -> ComparisonRequest:
     """Convert the folder as it is now."""
     add_tokenizer(folder)
     main(folder, folder / "made", precision)
@@ -34,7 +34,9 @@ def order_of(folder: Path, precision: str = "int4", **notes: str) -> Order:
         **notes,
     }
     named = {f"atoll.language.{name}": text for name, text in given.items()}
-    return Order(str(folder), str(folder / "made/model.onnx"), named | {BEYOND_WINDOW: "yes"}, precision=precision)
+    return ComparisonRequest(
+        str(folder), str(folder / "made/model.onnx"), named | {BEYOND_WINDOW: "yes"}, precision=precision
+    )
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])

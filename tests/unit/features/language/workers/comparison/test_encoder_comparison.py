@@ -25,7 +25,7 @@ from agent.features.language.cli.encoder_settings import encoder_settings, named
 from agent.features.language.cli.tokenizer_files import read_tokenizer
 from agent.features.language.logic.encoder_request import PROMPTS_NOTE
 from agent.features.language.workers.comparison import encoder_comparison
-from agent.features.language.workers.comparison.conversion_findings import NotCompared, Order, Wrong
+from agent.features.language.workers.comparison.conversion_findings import ComparisonRequest, NotCompared, Wrong
 from agent.features.language.workers.comparison.encoder_comparison import compare_encoder
 from agent.features.language.workers.convert.encoder_export import export
 from agent.features.language.workers.encoders.encoder import NOTE, POOLING, Encoder, read_settings
@@ -97,10 +97,10 @@ def change(file: Path, **values) -> None:
     file.write_text(json.dumps(json.loads(file.read_text()) | values))
 
 
-def order_of(folder: Path, tokenizer: str = "") -> Order:
+def order_of(folder: Path, tokenizer: str = "") -> ComparisonRequest:
     settings = encoder_settings(folder, encoder_task(folder), read_modules(folder))
     notes = {NOTE: json.dumps(settings), TOKENIZER: tokenizer or (folder / "tokenizer.json").read_text()}
-    return Order(str(folder), str(folder / "onnx/model.onnx"), notes)
+    return ComparisonRequest(str(folder), str(folder / "onnx/model.onnx"), notes)
 
 
 def check(folder: Path, tokenizer: str = "") -> Encoder:

@@ -9,7 +9,7 @@ import pytest
 
 from agent.features.language.cli.language_conversion import converted, is_language_model
 from agent.features.language.workers.comparison.conversion_check import verdict
-from agent.features.language.workers.comparison.conversion_findings import Order
+from agent.features.language.workers.comparison.conversion_findings import ComparisonRequest
 from agent.features.language.workers.convert.model_builder import main
 from agent.features.language.workers.convert.weight_rounding import BITS
 from agent.logic.serving.onnx.metadata_props import read_notes
@@ -79,7 +79,7 @@ def test_the_comparison_finds_that_the_builder_computes_olmo_wrongly(tmp_path: P
     main(tmp_path, tmp_path / "made", "int8")
     with converted(tmp_path / "made") as (graph, _):
         notes = read_notes(graph.content.read())
-    order = Order(str(tmp_path), str(tmp_path / "made/model.onnx"), dict(notes), is_own_rounding=False)
+    order = ComparisonRequest(str(tmp_path), str(tmp_path / "made/model.onnx"), dict(notes), is_own_rounding=False)
     assert " ".join(verdict(order)).startswith("wrong its scores differ")
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from agent.features.language.logic.encoder_request import ONLY_FIRST
 from agent.features.language.workers.encoders.encoder import Encoder, EncoderSettings, Tokens
-from agent.features.language.workers.encoders.request_loop import EncoderRequests, _Question
+from agent.features.language.workers.encoders.request_loop import EncoderRequests, _PendingRequest
 from agent.features.language.workers.encoders.schedule import TextSchedule
 from agent.features.language.workers.encoders.tokenizer import NOTE, EncoderTokenizer
 from agent.features.language.workers.request_json import element
@@ -39,7 +39,7 @@ def test_a_run_is_told_to_end(*, is_cancelled: bool) -> None:
 def test_who_sends_more_texts_than_can_be_read_in_time_is_told_how_many_were() -> None:
     errors: list[Exception] = []
     work = SimpleNamespace(is_cancelled=False, mark_running=lambda _: None, fail=errors.append)
-    question = _Question(work, None, None, [Tokens((1,), (0,))] * 3, {0: None})
+    question = _PendingRequest(work, None, None, [Tokens((1,), (0,))] * 3, {0: None})
     requests = SimpleNamespace(_questions=[question], _schedule=TextSchedule())
     EncoderRequests._end(requests, question, Terminated("the request is over"))
     EncoderRequests._send(requests, question)

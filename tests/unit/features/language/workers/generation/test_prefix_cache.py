@@ -1,10 +1,10 @@
 """Conversations that have ended are found by their first tokens."""
 
-from agent.features.language.workers.generation.prefix_cache import TOKENS_MIN, KeptPrefixes, common_length
+from agent.features.language.workers.generation.prefix_cache import TOKENS_MIN, PrefixCache, common_length
 
 
 def test_the_longest_known_beginning_is_found() -> None:
-    kept = KeptPrefixes[str](1000)
+    kept = PrefixCache[str](1000)
     kept.keep(1, range(50), lambda: "long")
     kept.keep(1, [*range(30), *range(9)], lambda: "other")
     assert kept.find(1, [*range(40), 7]) == (40, "long")
@@ -14,7 +14,7 @@ def test_the_longest_known_beginning_is_found() -> None:
 
 
 def test_a_conversation_replaces_its_own_beginning_and_the_oldest_one_makes_room() -> None:
-    kept = KeptPrefixes[str](100)
+    kept = PrefixCache[str](100)
     kept.keep(1, range(40), lambda: "begun")
     kept.keep(1, range(60), lambda: "continued")
     kept.keep(1, range(20), lambda: "never read")
@@ -29,7 +29,7 @@ def test_a_conversation_replaces_its_own_beginning_and_the_oldest_one_makes_room
 
 
 def test_another_application_finds_nothing() -> None:
-    kept = KeptPrefixes[str](1000)
+    kept = PrefixCache[str](1000)
     kept.keep(1, range(50), lambda: "secret")
     assert kept.find(2, range(50)) == (0, None)
     kept.keep(2, range(50), lambda: "its own")

@@ -10,12 +10,12 @@ from dp_accounting import GaussianDpEvent, PoissonSampledDpEvent, rdp
 from agent.features.privacy.logic.budget.accountant import ORDERS, epsilon_of, gaussian, noise_for
 from agent.features.privacy.logic.budget.ledger import Account, Ledger, OverBudget
 from agent.features.privacy.logic.budget.plan import metrics_noise, plan_for
-from agent.logic.training.minimum_privacy import PrivacyFloor
+from agent.logic.training.minimum_privacy import MinimumPrivacy
 from tests.unit.features.privacy.logic.budget.test_plan import private
 
 
 def ledger_of(total: float, open_jobs: set[str]) -> Ledger:
-    return Ledger("d", {}, PrivacyFloor(epsilon_total=total), open_jobs.__contains__, 0.0)
+    return Ledger("d", {}, MinimumPrivacy(epsilon_total=total), open_jobs.__contains__, 0.0)
 
 
 def keep(ledger: Ledger, account: Account) -> None:
@@ -96,4 +96,4 @@ def test_the_room_is_what_one_more_job_can_have() -> None:
     ledger.reserve(job := private(room - 0.01, "shard"), plan_for(job, 1))
     with pytest.raises(OverBudget):
         ledger.reserve(job := private(room + 0.01, "shard"), plan_for(job, 1))
-    assert replace(ledger, floor=PrivacyFloor(epsilon_total=5)).room() == 0
+    assert replace(ledger, floor=MinimumPrivacy(epsilon_total=5)).room() == 0

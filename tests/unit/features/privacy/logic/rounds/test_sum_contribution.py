@@ -34,7 +34,7 @@ from agent.logic.training.job_spec_fields import terms_digest
 from agent.wire.catalog_documents import Privacy, Region
 from agent.wire.mesh_calls import Call, Declined, MetricCounts, Notice, NoticeReply, Offer
 from agent.wire.messagepack_codec import pack, unpack
-from agent.wire.secure_sum_messages import MaskedVector, MaskWanted, SumKey, SumRefused
+from agent.wire.secure_sum_messages import MaskedVector, MaskRequest, SumKey, SumRefused
 from tests.unit.logic.federation.federated_site import (
     ANNA,
     BERT,
@@ -63,7 +63,7 @@ def key_of(site: SiteId) -> SumKey:
     return SumMember(site, signer, terms_of(SECURE), SumMemory(vector)).offer()
 
 
-MASK = MaskWanted(JOB, terms_of(SECURE).cohort(1, BASE, map(key_of, (ME, ANNA, BERT))))
+MASK = MaskRequest(JOB, terms_of(SECURE).cohort(1, BASE, map(key_of, (ME, ANNA, BERT))))
 
 
 def following(held: JobValue) -> Bench:

@@ -5,7 +5,7 @@ from hashlib import sha512
 
 import pytest
 
-from agent.features.privacy.logic.secure_sums.agreement import REPEATED, SumMember, Terms
+from agent.features.privacy.logic.secure_sums.agreement import REPEATED, CohortRequirements, SumMember
 from agent.features.privacy.logic.secure_sums.cohort import threshold_of
 from agent.features.privacy.logic.secure_sums.metric_rows import RoundKey
 from agent.foundation.errors import Malformed
@@ -16,7 +16,7 @@ from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.secure_sum_messages import SumCohort, SumRefused, SurvivorsSigned
 
 BASE = Digest(bytes(32))
-TERMS = Terms("statistics", colluders=1, sites_min=3)
+TERMS = CohortRequirements("statistics", colluders=1, sites_min=3)
 
 
 class Hashing:
@@ -30,7 +30,7 @@ class Hashing:
         return signature == sha512(site + body).digest()
 
 
-def sites(count: int, terms: Terms = TERMS, round_: int = 1) -> tuple[list[SumMember], SumCohort]:
+def sites(count: int, terms: CohortRequirements = TERMS, round_: int = 1) -> tuple[list[SumMember], SumCohort]:
     members = []
     for number in range(count):
         me = SiteId(bytes([number]) * 32)

@@ -8,14 +8,14 @@ import torch
 from sklearn.metrics import accuracy_score, f1_score, log_loss, roc_auc_score
 
 from agent.features.privacy.logic.secure_sums.masks import added
-from agent.features.privacy.logic.secure_sums.metric_rows import Figures, round_key
+from agent.features.privacy.logic.secure_sums.metric_rows import MetricLayout, round_key
 from agent.logic.training.built_in_metrics import metrics_from
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.training.metric_counting import count_classes
 
 
 def pooled(reports, holders_min=1):
-    figures = Figures([round_key(bytes(32), *report) for report in reports], holders_min)
+    figures = MetricLayout([round_key(bytes(32), *report) for report in reports], holders_min)
     return figures.pooled(reduce(added, [figures.row(*report) for report in reports]))
 
 
@@ -54,7 +54,7 @@ def test_a_regression_is_pooled_and_different_models_are_not():
 
 
 def test_a_sum_of_any_bytes_gives_no_counts_instead_of_an_error():
-    figures = Figures([round_key(bytes(32), *count_classes([(torch.eye(3), torch.arange(3))]))], 1)
+    figures = MetricLayout([round_key(bytes(32), *count_classes([(torch.eye(3), torch.arange(3))]))], 1)
     for seed in range(5):
         assert figures.pooled(Random(seed).randbytes(figures.bytes))[1] is None
 

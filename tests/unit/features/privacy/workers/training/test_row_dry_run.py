@@ -4,7 +4,7 @@ import pytest
 import torch
 
 from agent.features.privacy.daemon.row_dry_runs import judge_rows
-from agent.features.privacy.workers.training.row_dry_run import RowTrial
+from agent.features.privacy.workers.training.row_dry_run import RowDryRun
 from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
 from agent.wire.catalog_documents import Job, Privacy
 from agent.workers.data.column_table import ColumnTable
@@ -35,7 +35,7 @@ def test_failing_rows_are_counted_without_naming_a_cell(tmp_path, unit, loaded, 
     code = JobCode(CodeBundle("risk.py", (SourceFile("risk.py", source.encode()),)), tmp_path)
     job = Job("risk-1", "code", "visits", (), 1, 1, 4, 0.1, 0, 1, 1.0, "", (), privacy=Privacy(epsilon=1.0, unit=unit))
     table = ColumnTable({"age": torch.arange(10.0), "ill": ["no"] * 7 + ["nein"] * 3}, 10)
-    result, reason = judge_rows(RowTrial(job, code, torch.nn.Linear(1, 2), table, tmp_path / "checkpoint").run(100))
+    result, reason = judge_rows(RowDryRun(job, code, torch.nn.Linear(1, 2), table, tmp_path / "checkpoint").run(100))
     assert saying in reason
     assert "nein" not in reason
     assert result == ("passed" if "works" in saying else "failed")
@@ -47,5 +47,5 @@ def test_the_column_with_unknown_classes_is_named(tmp_path):
     job = Job("risk-1", "code", "visits", (), 1, 1, 4, 0.1, 0, 1, 1.0, "", (), privacy=Privacy(epsilon=1.0))
     table = ColumnTable({"age": torch.arange(3.0), "status": torch.tensor([0, 2, 2])}, 3)
     _merge_others(table, {"status": ["came", "noshow"]})
-    _, reason = judge_rows(RowTrial(job, code, torch.nn.Linear(1, 2), table, tmp_path / "checkpoint").run(100))
+    _, reason = judge_rows(RowDryRun(job, code, torch.nn.Linear(1, 2), table, tmp_path / "checkpoint").run(100))
     assert "2 cells of 'status' are none" in reason

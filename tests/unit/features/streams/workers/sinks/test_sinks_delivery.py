@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from agent.drivers.network.http_proxy import Proxy
-from agent.features.streams.settings.sections import SinkPart
+from agent.features.streams.settings.sections import SinkSection
 from agent.features.streams.workers.sinks.connections import allowed_addresses, connect
 from agent.features.streams.workers.sinks.delivery import Delivery
 from agent.foundation.errors import ConfigError, Refused
@@ -45,7 +45,7 @@ def problems(delivery):
 async def test_an_event_that_is_too_large_for_the_broker_is_reported_and_holds_up_no_other(tmp_path):
     with Mosquitto(tmp_path, more=["max_packet_size 1000"]) as broker:
         got = broker.subscribe("events")
-        async with running(tmp_path, {"shop": SinkPart(broker.url("events"))}) as delivery:
+        async with running(tmp_path, {"shop": SinkSection(broker.url("events"))}) as delivery:
             await delivery.add("visitors", "shop", [{"n": 0}, {"n": 1, "answer": "x" * 2000}, {"n": 2}])
             await until(lambda: len(got.events()) == 2 and delivery.status()["dropped"], limit_s=60)
             assert "more than 1,000 bytes" in problems(delivery)["event-size"]
@@ -56,7 +56,7 @@ async def test_an_event_that_is_too_large_for_the_broker_is_reported_and_holds_u
 async def test_a_broker_without_qos_1_gets_the_events(tmp_path):
     with Mosquitto(tmp_path, more=["max_qos 0"]) as broker:
         got = broker.subscribe("events")
-        async with running(tmp_path, {"shop": SinkPart(broker.url("events"))}) as delivery:
+        async with running(tmp_path, {"shop": SinkSection(broker.url("events"))}) as delivery:
             await until(lambda: (broker.folder / "log").read_text().count(" as atoll"), limit_s=60)
             await delivery.add("visitors", "shop", [{"n": number} for number in range(30)])
             await until(lambda: len(got.events()) == 30, limit_s=60)
@@ -84,7 +84,7 @@ async def test_a_broker_that_limits_the_rate_gets_each_event_first_in_order(tmp_
                     writer.write(b"\x40\x03" + packet_id + (b"\0" if is_taken else b"\x97"))  # PUBACK
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
-        part = SinkPart(f"mqtt://127.0.0.1:{server.sockets[0].getsockname()[1]}/e", status_topic="")
+        part = SinkSection(f"mqtt://127.0.0.1:{server.sockets[0].getsockname()[1]}/e", status_topic="")
         async with running(tmp_path, {"shop": part}) as delivery:
             await delivery.add("visitors", "shop", [{"n": number} for number in range(25)])
             await until(lambda: delivery.status()["sinks"]["shop"]["delivered"] == 25, limit_s=60)
@@ -112,7 +112,7 @@ async def test_a_distant_broker_gets_several_events_at_once(tmp_path):
                     unconfirmed.append(body[3:5])
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
-        part = SinkPart(f"mqtt://127.0.0.1:{server.sockets[0].getsockname()[1]}/e", status_topic="")
+        part = SinkSection(f"mqtt://127.0.0.1:{server.sockets[0].getsockname()[1]}/e", status_topic="")
         async with running(tmp_path, {"shop": part}) as delivery:
             await delivery.add("visitors", "shop", [{"n": number} for number in range(41)])
             await until(lambda: delivery.status()["sinks"]["shop"]["delivered"] == 41, limit_s=60)
@@ -123,7 +123,7 @@ async def test_a_wrong_password_and_an_outage_are_reported_and_lose_nothing(tmp_
     (file := tmp_path / "password").write_text("wrong\n")
     with Mosquitto(tmp_path, users={"shop": "p@ss#w0rd^!"}) as broker:
         got = broker.subscribe("atoll/#")
-        part = SinkPart(broker.url("atoll/{site}/{stream}/{event}"), user="shop", password_file=file)
+        part = SinkSection(broker.url("atoll/{site}/{stream}/{event}"), user="shop", password_file=file)
         async with running(tmp_path, {"shop": part}) as delivery:
             await delivery.add("visitors", "shop", [{"event": "left", "n": number} for number in range(150)])
             await until(lambda: "refuses the user or password" in str(problems(delivery)))
@@ -153,10 +153,10 @@ async def test_a_public_webhook_gets_a_signed_batch_after_one_audit_entry_until_
         url = str(server.make_url("/in?token=a"))
         async with running(tmp_path, {}, audit) as delivery:
             await delivery.add("visitors", "cloud", [{"n": 0}, {"n": 1}], ["EU"])
-            delivery.configure({"cloud": SinkPart(url, public=True, jurisdiction="US")}, None)
+            delivery.configure({"cloud": SinkSection(url, public=True, jurisdiction="US")}, None)
             await until(lambda: "must stay in EU, and the sink is in US" in str(problems(delivery)))
             assert posts == entries == []
-            delivery.configure({"cloud": SinkPart(url, secret_file=key, public=True, jurisdiction="DE")}, None)
+            delivery.configure({"cloud": SinkSection(url, secret_file=key, public=True, jurisdiction="DE")}, None)
             await until(lambda: delivery.status()["sinks"]["cloud"]["delivered"])
     body = posts[0][-1]
     assert posts == [("/in?token=a", 1, f"sha256={hmac.new(b'secret', body, 'sha256').hexdigest()}", body)] * 3
@@ -177,7 +177,7 @@ async def test_only_a_public_sink_is_reached_through_the_proxy(tmp_path, monkeyp
     with Mosquitto(tmp_path, tls=True) as broker:
         async with await asyncio.start_server(refuse, "127.0.0.1") as server:
             proxy, url = Proxy(*server.sockets[0].getsockname()), f"{scheme}://127.0.0.1:{broker.port}/a"
-            sinks = {"far": SinkPart(url, public=True, jurisdiction="DE"), "near": SinkPart(url)}
+            sinks = {"far": SinkSection(url, public=True, jurisdiction="DE"), "near": SinkSection(url)}
             async with running(tmp_path, sinks, proxy=proxy) as delivery:
                 await until(lambda: len(problems(delivery)) == 2)
     assert asked == {b"CONNECT 127.0.0.1:%d HTTP/1.1" % broker.port}
@@ -202,7 +202,10 @@ async def test_events_pass_tinyproxy_with_tls_to_a_broker_and_a_webhook(tmp_path
         tls.load_cert_chain(broker.ca_file, broker.key_file)
         await server.start_server(ssl=tls)
         public = {"ca_file": broker.ca_file, "public": True, "jurisdiction": "DE"}
-        sinks = {"a": SinkPart(broker.url("a"), **public), "b": SinkPart(str(server.make_url("/")), user="u", **public)}
+        sinks = {
+            "a": SinkSection(broker.url("a"), **public),
+            "b": SinkSection(str(server.make_url("/")), user="u", **public),
+        }
         process = await asyncio.create_subprocess_exec("tinyproxy", "-d", "-c", tmp_path / "conf")
         try:
             async with running(tmp_path, {}, lambda _: asyncio.sleep(0)) as delivery:
@@ -233,7 +236,7 @@ async def test_a_wrong_address_in_a_file_is_refused_without_repeating_it(tmp_pat
     async with RawTestServer(None) as server:
         (tmp_path / "url").write_text(url % f"127.0.0.1:{server.port}")
         with pytest.raises(ConfigError, match="the address must") as raised:
-            connect(SinkPart(url_file=tmp_path / "url"), None)
+            connect(SinkSection(url_file=tmp_path / "url"), None)
     assert "TOKEN" not in str(raised.value)
 
 

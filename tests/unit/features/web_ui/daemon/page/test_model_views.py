@@ -14,7 +14,7 @@ from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.json_object import read_as
 from agent.logic.site.site_events_and_effects import BlobStored, LeaveRequested
 from agent.wire.answers.catalog import DocumentRow
-from agent.wire.answers.models import ListedVersion, RequestFigures
+from agent.wire.answers.models import ListedVersion, RequestMetrics
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion, Rollout
 from agent.wire.documents.kinds import BODIES
 from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
@@ -30,7 +30,7 @@ class Figures:
         return ["site-2"]
 
     async def by_site(self, *_: object) -> FleetAnswers:
-        return FleetAnswers(read_as(dict[str, dict[str, RequestFigures]], self.told))
+        return FleetAnswers(read_as(dict[str, dict[str, RequestMetrics]], self.told))
 
 
 class Models:

@@ -12,7 +12,7 @@ import pytest_asyncio
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.config.sections.people import PagePart
+from agent.config.sections.people import PageSection
 from agent.daemon.api.roles import PageRoute
 from agent.drivers.database.store import Store
 from agent.features.web_ui.daemon.page.access import sign_in_text
@@ -40,7 +40,7 @@ async def store(tmp_path) -> AsyncIterator[Store]:
 def made(folder, store: Store, *, port: int, is_local: bool = True, admin_routes=()) -> AdminPage:
     chain, key = certificate(folder)
     settings = SimpleNamespace(
-        page=SimpleNamespace(**asdict(PagePart(HOST, port)), is_local=is_local, places_by_name={}),
+        page=SimpleNamespace(**asdict(PageSection(HOST, port)), is_local=is_local, places_by_name={}),
         listen=SimpleNamespace(http_certificate=chain, http_key=key, http_names=()),
         identity_dir=folder,
     )

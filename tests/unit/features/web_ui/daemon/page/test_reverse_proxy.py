@@ -9,11 +9,11 @@ import pytest
 
 from agent.config.field_validators import IS_GROUP_ROLE, page_url, trusted_network
 from agent.config.read import _problems_of_page
-from agent.config.sections.people import PagePart
+from agent.config.sections.people import PageSection
 from agent.features.web_ui.daemon.page.access import PageAuthentication
 from agent.features.web_ui.daemon.page.server import PageServer
 
-TRUSTING = PagePart(
+TRUSTING = PageSection(
     url="https://Ops.example.org:443/atoll",
     proxies=("127.0.0.0/30",),
     proxy_account=str(os.geteuid()),
@@ -96,7 +96,7 @@ async def test_large_session_cookies_and_long_lists_of_groups_are_accepted() -> 
 async def test_changes_come_only_from_the_public_address() -> None:
     route, public = "POST /session/challenge", {"Origin": "https://ops.example.org"}
     assert "challenge" in await ask(TRUSTING, public, route)
-    assert "[page] url" in (await ask(PagePart(), public, route))["error"]["mend"]
+    assert "[page] url" in (await ask(PageSection(), public, route))["error"]["mend"]
     for origin in ("http://ops.example.org", "https://ops.example.org:444", "https://example.org", ""):
         assert "[page] url" in (await ask(TRUSTING, {"Origin": origin}, route))["error"]["mend"]
 
