@@ -141,12 +141,3 @@ def read_as(kind: Any, decoded: Any) -> Any:
     elif isinstance(decoded, dict) and len(parts) > 1:
         return {key: read_as(parts[1], value) for key, value in decoded.items()}
     return decoded
-
-
-def make_plain(value: Any) -> Any:
-    """Return the value with built-in dictionaries only, for users' programs, which may pass it to any library."""
-    if isinstance(value, dict):
-        return {key: make_plain(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return [make_plain(item) for item in value]
-    return value

@@ -6,7 +6,7 @@ import orjson
 import pytest
 
 from agent.foundation.errors import Malformed
-from agent.foundation.json_object import JsonObject, make_plain
+from agent.foundation.json_object import JsonObject
 from agent.wire.question_types import has_type
 
 
@@ -59,11 +59,6 @@ def test_setting_an_attribute_adds_its_key_and_leaves_the_decoded_object_alone()
     site.link.distant_sites = 2
     assert copy.deepcopy(site).link == LINK | {"distant_sites": 2}
     assert decoded["link"] == LINK
-
-
-def test_a_plain_copy_has_only_built_in_dictionaries():
-    plain = make_plain(Site.read({"links": [LINK]}))
-    assert (type(plain), type(plain["links"][0])) == (dict, dict)
 
 
 @pytest.mark.parametrize("body", [{"__annotations__": {"items": int}}, {"__annotations__": {"rows": list}, "rows": []}])
