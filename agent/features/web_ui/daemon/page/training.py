@@ -30,7 +30,7 @@ from agent.wire.documents.kinds import BODIES
 
 ROUNDS_MAX = 100
 """More would not fit a screen, and a round may have hundreds of updates."""
-ENDINGS = {"model": "onnx", "final": "safetensors", "best": "safetensors"}
+ENDINGS = {"model": "onnx", "final": "safetensors", "best": "safetensors", "folder": "tar"}
 
 
 def routes(
