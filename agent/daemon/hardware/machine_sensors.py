@@ -8,6 +8,7 @@ from pathlib import Path
 
 from agent.drivers.hardware.gpu_sensors import GpuSensors
 from agent.drivers.hardware.power_meters import PowerReader
+from agent.drivers.hardware.sensor_devices import SensorDevices
 from agent.drivers.hardware.temperatures import Thermometer, hottest_c
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.ticks import sleep_until_tick
@@ -45,6 +46,7 @@ class MachineSensors:
         """
         self._thermal, self.gpus = thermal, GpuSensors()
         self._throttle, self._feed = Throttle(thermal, budget_w), feed
+        self._devices = SensorDevices(root)
         self._thermometer, self._power = Thermometer(root), PowerReader(root, self.gpus.power_w)
         self.temperature_c: float | None = None
         self.limited_c: float | None = None
@@ -64,7 +66,10 @@ class MachineSensors:
     async def run(self) -> None:
         """Read until cancelled."""
         while True:
-            await asyncio.to_thread(self._read)
+            if self._devices.exist():
+                await asyncio.to_thread(self._read)  # a device may take its time
+            else:
+                self._read()  # waking a thread would cost more than the reading
             if (heat := self._gpu_heat) is not None:
                 self._on_gpu_heat(heat.at_step(1), heat.at_step(ALL))
             if self._throttle.measured(self.limited_c, self.power_w, monotonic_s()):

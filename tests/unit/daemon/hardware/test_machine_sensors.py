@@ -1,6 +1,7 @@
 """The site is told of a hot machine within two seconds, and status, report and metrics say so."""
 
 import asyncio
+import threading
 from dataclasses import replace
 
 import pytest
@@ -54,4 +55,19 @@ async def test_a_hot_gpu_stops_the_site_only_if_no_other_is_cool(tmp_path, celsi
     sensors.gpus._readings = [(celsius[0], None, None, "GPU-a1"), (celsius[1], None, None, "GPU-b2")]
     following = asyncio.create_task(sensors.run())
     assert (await told.get(), sensors.step) == (hot, step)
+    following.cancel()
+
+
+@pytest.mark.parametrize("device", ["hwmon/hwmon0", "thermal/thermal_zone0", "powercap/intel-rapl:0"])
+async def test_a_thread_reads_the_sensors_as_soon_as_there_is_one(tmp_path, monkeypatch, device):
+    monkeypatch.setattr(machine_sensors, "EVERY_S", 0.01)
+    (tmp_path / "sys/class/thermal/cooling_device0").mkdir(parents=True)
+    sensors, readers = MachineSensors(HOT, 0.0, lambda _: None, root=tmp_path), []
+    monkeypatch.setattr(sensors, "_read", lambda: readers.append(threading.current_thread()))
+    following = asyncio.create_task(sensors.run())
+    async with asyncio.timeout(20):
+        await until(lambda: readers)
+        assert set(readers) == {threading.current_thread()}
+        (tmp_path / "sys/class" / device).mkdir(parents=True)
+        await until(lambda: readers[-1] is not threading.current_thread())
     following.cancel()
