@@ -43,7 +43,6 @@ from agent.wire.limits import (
     MEMBERS_MAX,
     QUESTION_BYTES_MAX,
     REGISTER_VALUE_BYTES_MAX,
-    TRUST_ENTRIES_MAX,
     TRUST_ENTRY_BYTES_MAX,
 )
 from agent.wire.membership_records import (
@@ -89,6 +88,7 @@ from agent.wire.statistics_messages import (
     StatisticsOffer,
     StatisticsOfferRequest,
 )
+from agent.wire.trust_heads import TrustHeads
 from agent.wire.usage_records import KeepUsage, UsageKept
 from agent.wire.witness_record_messages import StoreWitnessRecord, WitnessRecordStored
 
@@ -163,19 +163,6 @@ class DocumentHead(Struct):
 
 TrustEntries = Annotated[tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], ...], AtMost(1024)]
 """Packed trust log entries (``agent.logic.identity.trust_log_entries``), each after those it builds on."""
-
-
-class TrustHeads(Struct):
-    """Which trust log entries the sender knows."""
-
-    height: Annotated[int, Range(0, TRUST_ENTRIES_MAX)]
-    head: Identifier
-    """Hash of the log's last entry."""
-    known: Annotated[tuple[Identifier, ...], AtMost(TRUST_ENTRIES_MAX)] = ()
-    """Hashes of some known entries; all entries before them are known too. They are the ends of all
-    branches and some in between."""
-    is_full: bool = False
-    """The sender can store no more entries, so send none."""
 
 
 class Introduction(Struct):

@@ -19,10 +19,14 @@ print(json.dumps([list(sys.modules), [name for name in names if name.startswith(
 """
 STARTS = {
     "control": (["agent.daemon.run"], {"zeroconf", "grpc"}, 160),
-    "gateway": (["agent.gateway.__main__"], {"grpc", "google.protobuf", "sqlite_utils", "agent.config"}, 110),
+    "gateway": (
+        ["agent.gateway.__main__"],
+        {"grpc", "google.protobuf", "sqlite_utils", "agent.config", "agent.wire.mesh_calls"},
+        110,
+    ),
     "worker": (
         ["agent.workers.onnx.model_worker"],
-        {"asyncio", "email", "psutil", "zoneinfo", "agent.wire.gateway_control_messages"},
+        {"asyncio", "email", "psutil", "zipfile", "zoneinfo", "agent.wire.gateway_control_messages"},
         35,
     ),
     "status": (

@@ -13,7 +13,7 @@ from zipfile import ZipFile
 from agent.drivers.datasets.folder_layouts import coco_files, is_yolo
 from agent.drivers.datasets.idx_file_names import TRAINED_ON, find
 from agent.foundation.errors import ConfigError
-from agent.foundation.magic_numbers import SQLITE, ZIP
+from agent.foundation.magic_numbers import GZIP, SQLITE, ZIP
 from agent.foundation.text_file_encoding import HEAD_BYTES as TEXT_HEAD_BYTES
 from agent.foundation.text_file_encoding import encoding_of
 from agent.foundation.zip_errors import ZIP_ERRORS
@@ -21,7 +21,6 @@ from agent.foundation.zip_errors import ZIP_ERRORS
 HEAD_BYTES = 4096
 IMAGE, LABEL, BOXES, LABELS, PATH = "image", "label", "boxes", "labels", "path"
 """Columns of folders."""
-GZIP_MAGIC = b"\x1f\x8b"
 
 
 class Format(StrEnum):
@@ -101,7 +100,7 @@ def _format_of_file(path: Path) -> Format:
             return found
     if JSON_SUFFIXES & {end.lower() for end in path.suffixes}:
         return Format.JSON
-    if head.startswith(GZIP_MAGIC):
+    if head.startswith(GZIP):
         with suppress(zlib.error):  # the file is damaged, which the reader will report
             head = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16).decompress(head, HEAD_BYTES)
     text = head.decode(encoding_of(head[:TEXT_HEAD_BYTES]), "ignore").lstrip("\ufeff \t\r\n")

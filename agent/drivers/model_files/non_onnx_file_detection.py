@@ -5,14 +5,12 @@ Nothing is loaded, unpacked or unpickled: only some kilobytes and the file names
 
 import json
 import re
-import zipfile
 import zlib
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.magic_numbers import ZIP
-from agent.foundation.zip_errors import ZIP_ERRORS
 
 HEAD_BYTES: Final = 4096
 """Enough bytes to recognize every known type."""
@@ -175,6 +173,10 @@ _ADVICE: Final = (
 
 
 def _of_zip(file: BinaryIO) -> WrongFileType:
+    import zipfile  # noqa: PLC0415 - every model worker has this module, and few ever get an archive
+
+    from agent.foundation.zip_errors import ZIP_ERRORS  # noqa: PLC0415 - the same
+
     try:
         with zipfile.ZipFile(file) as archive:
             names = archive.namelist()[:NAMES_MAX]

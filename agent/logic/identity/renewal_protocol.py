@@ -36,8 +36,8 @@ from agent.logic.identity.trust_log import TrustLog
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.limits import TRUST_ENTRY_BYTES_MAX
 from agent.wire.membership_records import CertificateChain, Chain, Counter, Endpoint, Identifier, Signature, Site
-from agent.wire.mesh_calls import TrustHeads
 from agent.wire.messagepack_codec import AtMost, omitted, pack
+from agent.wire.trust_heads import TrustHeads
 
 SKEW = timedelta(hours=1)
 """Largest age of a request, and difference between clocks; equal to the back-dating of

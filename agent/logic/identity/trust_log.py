@@ -52,8 +52,8 @@ from agent.logic.identity.trust_log_entries import (
 from agent.logic.identity.trust_log_state import Issuer, State, applied
 from agent.logic.identity.trust_log_tree import Fork, LogNode, Tree, by_height
 from agent.wire.limits import TRUST_ENTRIES_MAX
-from agent.wire.mesh_calls import TrustHeads
 from agent.wire.residency_matching import Group
+from agent.wire.trust_heads import TrustHeads
 
 TIPS_LISTED_MAX = 4
 """Up to this many branches are listed by their last entries; with more, all entries are listed."""

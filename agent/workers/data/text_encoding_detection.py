@@ -11,7 +11,7 @@ from io import BufferedReader, TextIOWrapper
 from pathlib import Path
 from typing import TextIO
 
-from agent.drivers.datasets.data_format_detection import GZIP_MAGIC
+from agent.foundation.magic_numbers import GZIP
 from agent.foundation.text_file_encoding import CODE_PAGE, HEAD_BYTES, encoding_of
 
 READ_BYTES = 1 << 20
@@ -20,7 +20,7 @@ READ_BYTES = 1 << 20
 def open_bytes(path: Path) -> BufferedReader | GzipFile:
     """Open a file, which may be compressed."""
     with path.open("rb") as file:
-        is_compressed = file.read(len(GZIP_MAGIC)) == GZIP_MAGIC
+        is_compressed = file.read(len(GZIP)) == GZIP
     return GzipFile(path) if is_compressed else path.open("rb")
 
 

@@ -6,7 +6,6 @@ MB). Fields that a newer ONNX has added are kept.
 
 from collections.abc import Iterator, Mapping, MutableSequence, Sequence
 from functools import cache
-from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from agent.logic.serving.onnx.protobuf_wire_format import DecodeError, delimited, take_out
@@ -105,6 +104,8 @@ def _schema() -> Any:
 
     Most models need no change, so only a process that changes one pays for protobuf (4 MiB).
     """
+    from importlib.resources import files  # noqa: PLC0415 - only for the schema
+
     from google.protobuf import descriptor_pb2, message_factory  # noqa: PLC0415 - see above
 
     compiled = files("agent.logic.serving.onnx").joinpath("onnx_schema.desc").read_bytes()

@@ -56,8 +56,9 @@ from agent.wire.catalog_documents import Document
 from agent.wire.gossip import CatalogChange
 from agent.wire.limits import RUMOR_BYTES_MAX
 from agent.wire.membership_records import STATEMENTS, CertificateChain, Endpoint, InboundBlock, Signed, SiteRecord
-from agent.wire.mesh_calls import Call, Declined, Done, Introduction, Push, SyncReply, SyncRequest, TrustHeads
+from agent.wire.mesh_calls import Call, Declined, Done, Introduction, Push, SyncReply, SyncRequest
 from agent.wire.messagepack_codec import pack
+from agent.wire.trust_heads import TrustHeads
 
 SYNC_TIMEOUT_S = 10.0
 PAGES_MAX = 1000

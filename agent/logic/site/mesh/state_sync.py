@@ -38,7 +38,8 @@ from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.documents.publisher import KeyClaim
 from agent.wire.limits import HEADS_MAX
 from agent.wire.membership_records import CertificateChain
-from agent.wire.mesh_calls import PRINT_BYTES, Introduction, Push, SyncReply, SyncRequest, TrustHeads
+from agent.wire.mesh_calls import PRINT_BYTES, Introduction, Push, SyncReply, SyncRequest
+from agent.wire.trust_heads import TrustHeads
 
 DOCUMENTS_PER_MESSAGE_MAX = 128
 LISTED_MAX = 1000

@@ -13,7 +13,7 @@ from math import prod
 import numpy as np
 from numpy.typing import NDArray
 
-from agent.drivers.datasets.data_format_detection import GZIP_MAGIC
+from agent.foundation.magic_numbers import GZIP
 
 Bytes = NDArray[np.uint8]
 
@@ -39,9 +39,9 @@ def read_idx(file: BufferedIOBase, magic: int, dimensions: int) -> tuple[Bytes, 
         OSError: reading failed.
     """
     size = os.fstat(file.fileno()).st_size
-    start = file.read(len(GZIP_MAGIC))
+    start = file.read(len(GZIP))
     file.seek(0)
-    if start != GZIP_MAGIC:
+    if start != GZIP:
         return _read_plain(file, size, magic, dimensions)
     try:
         with GzipFile(fileobj=file) as unpacked:
