@@ -24,8 +24,10 @@ INTERRUPTED = 130
 def verb_of(run: str) -> Verb:
     """The function of ``module:function``. The module is in ``agent.cli``, unless it has a feature's full name."""
     check_platform(run)
-    is_of_feature = run.startswith(f"{feature_registry.PACKAGE}.")
-    return cast("Verb", feature_registry.load(run if is_of_feature else f"agent.cli.{run}"))
+    for feature in feature_registry.list_features():
+        if run.startswith(feature.qualify("")):
+            return cast("Verb", feature_registry.load(run, declared_in=feature.manifest.commands.table))
+    return cast("Verb", feature_registry.load(f"agent.cli.{run}"))
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

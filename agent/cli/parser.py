@@ -11,13 +11,13 @@ import threading
 from collections.abc import Iterator, Sequence
 from functools import cache
 from gettext import gettext
-from itertools import takewhile
+from itertools import chain, takewhile
 from pathlib import Path
 from typing import Any, NoReturn
 
 from agent import __version__
 from agent.cli.shared import argument_types, help_text
-from agent.drivers.system.feature_registry import ListedFeature, list_features
+from agent.drivers.system.feature_registry import FeatureError, ListedFeature, list_features
 from agent.foundation.errors import UsageError
 
 PROGRAM = "atoll"
@@ -47,6 +47,7 @@ TABLE = "commands.txt"
 """The name of each folder's table of commands. The tables are text, so that no command imports another's packages."""
 _FORMAT_OPTIONS = "@format-options"
 _EXAMPLE = "$ "
+_TYPE_WORDS = {"flag", "text", "document_kind", "required", "asked", "alone", *_TYPES}
 _PARSING = threading.Lock()
 """A parser changes its own arguments while it parses."""
 
@@ -211,12 +212,79 @@ def _qualify_function(head: str, feature: ListedFeature | None) -> str:
 
 def _read_blocks() -> Iterator[tuple[str, list[str]]]:
     """Yield the line of each command or ``@name``, with the lines that are indented below it."""
+    check = _TableCheck()
     for path, feature in _list_tables():
         table = path.read_text(encoding="utf-8")
+        number = 1
         for block in table.replace("\n  ", "\0").splitlines():
             head, *lines = block.split("\0")
             if head and not head.startswith("#"):
+                check.add(feature, number, head, lines)
                 yield head if head.startswith("@") else _qualify_function(head, feature), lines
+            number += 1 + len(lines)
+    check.finish()
+
+
+class _TableCheck:
+    """Raises ``FeatureError`` for a line of a feature's table that is malformed, or does not fit the other tables."""
+
+    def __init__(self) -> None:
+        self._verbs = {verb for verbs in help_text.group_verbs().values() for verb in verbs}
+        self._owners: dict[str, str] = {}
+        """The feature of each command and ``@name`` so far; empty for the core."""
+
+    def add(self, feature: ListedFeature | None, number: int, head: str, lines: Sequence[str]) -> None:
+        """Check the block that begins at this line number."""
+        words = head.partition("  ")[0]
+        if feature:
+            if not head.startswith("@"):
+                self._check_columns(feature, number, head)
+                self._check_words(feature, number, words)
+            for line_number, line in enumerate(lines, number + 1):
+                self._check_argument(feature, line_number, line)
+        self._owners[words] = feature.name if feature else ""
+
+    def finish(self) -> None:
+        """Check that the commands which the manifests name are in a table."""
+        for feature in list_features():
+            commands = feature.manifest.commands
+            for words in (*(verb.name for verb in commands.verbs), *chain(*commands.before)):
+                if words not in self._owners:
+                    mend = f"correct it, or add its line to the feature's {TABLE}"
+                    raise FeatureError(feature.name, f"names the command `{words}`, which no table has", mend=mend)
+
+    def _check_columns(self, feature: ListedFeature, number: int, head: str) -> None:
+        match head.split("  ", 2):
+            case [_, alias] if alias.startswith("="):
+                return
+            case [_, run, _] if run == "-" or (":" in run and " " not in run):
+                return
+        mend = "write `WORDS  module:function  What it does.`, with two blanks between the columns"
+        self._refuse(feature, number, f"has the malformed command {head!r}", mend)
+
+    def _check_words(self, feature: ListedFeature, number: int, words: str) -> None:
+        owner = self._owners.get(words)
+        if owner is not None and owner not in feature.manifest.requires:
+            other = f"the feature {owner}" if owner else "the core"
+            self._refuse(feature, number, f"has the command `{words}`, which {other} has already", "choose other words")
+        group = words.rpartition(" ")[0]
+        if group and group not in self._owners:
+            mend = f"add the line `{group}  -  What its commands do.` above"
+            self._refuse(feature, number, f"has the command `{words}`, but no `{group}`", mend)
+        if not group and words not in self._verbs:
+            mend = f'add Verb("{words}", GROUP) to `verbs` in its manifest.py'
+            self._refuse(feature, number, f"has the command `{words}`, but no such Verb", mend)
+
+    def _check_argument(self, feature: ListedFeature, number: int, line: str) -> None:
+        if line.startswith(_EXAMPLE) or (line.startswith("@") and line in self._owners):
+            return
+        kind = line.partition("  ")[2].partition("  ")[0]
+        if not all(word in _TYPE_WORDS or "=" in word for word in kind.split(" ")):
+            mend = "write `NAME  TYPE  meaning`, with two blanks between the columns; agent/cli/parser.py has the types"
+            self._refuse(feature, number, f"has the malformed argument {line!r}", mend)
+
+    def _refuse(self, feature: ListedFeature, number: int, problem: str, mend: str) -> NoReturn:
+        raise FeatureError(feature.name, problem, file=f"{feature.manifest.commands.table}:{number}", mend=mend)
 
 
 def _join_format_options(blocks: Sequence[tuple[str, list[str]]]) -> list[str]:

@@ -5,7 +5,7 @@ from functools import cache
 from typing import Annotated, Any, NamedTuple, TypeVar
 
 from agent.config.field_validators import IS_NAME
-from agent.drivers.system.feature_registry import list_features, load
+from agent.drivers.system.feature_registry import FeatureError, list_features, load
 from agent.foundation.setting_declaration import NamedTables, named_tables, section
 from agent.foundation.toml_reading import Keys, LengthLimit, Problem
 
@@ -35,12 +35,26 @@ def load_sections() -> dict[type[Any], LoadedSection]:
     return sections
 
 
+def name_section(part: type[Any]) -> str:
+    """Return the name of the section with this dataclass."""
+    loaded = load_sections().get(part)
+    if loaded is None:
+        mend = f'add settings=(Section("NAME", "settings:{part.__name__}"),)'
+        raise FeatureError(part.__module__, f"reads {part.__name__}, but declares no such section", mend=mend)
+    return loaded.name
+
+
 def with_feature_sections(settings: type[T]) -> type[T]:
     """Give a class a field for each section of a feature, before it is made a dataclass."""
     kinds = dict(settings.__annotations__)
     names = list(kinds)
     for part, loaded in load_sections().items():
-        assert loaded.name not in kinds, f"the section [{loaded.name}] is declared twice"
+        if loaded.name in kinds:
+            problem = f"declares the section [{loaded.name}], which exists already"
+            raise FeatureError(part.__module__, problem, mend="choose another name")
+        if loaded.before and loaded.before not in names:
+            problem = f"puts its section before the unknown section [{loaded.before}]"
+            raise FeatureError(part.__module__, problem, mend="correct `before`, or leave it out")
         names.insert(names.index(loaded.before) if loaded.before else len(names), loaded.name)
         kinds[loaded.name], default = _declare_field(part, loaded.tables)
         setattr(settings, loaded.name, default)

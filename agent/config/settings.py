@@ -9,7 +9,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Annotated, TypeVar
 
-from agent.config.feature_sections import load_sections, with_feature_sections
+from agent.config.feature_sections import name_section, with_feature_sections
 from agent.config.field_validators import IS_NAME, split_host_port
 from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetSection
 from agent.config.sections.maintenance import MaintenanceSection
@@ -93,12 +93,12 @@ class SiteSettings:
 
     def get_section(self, part: type[T]) -> T:
         """Return the section of a feature, by its dataclass."""
-        found: T = getattr(self, load_sections()[part].name)
+        found: T = getattr(self, name_section(part))
         return found
 
     def get_tables(self, part: type[T]) -> Mapping[str, T]:
         """Return the tables of a feature's section with free names, by their dataclass."""
-        found: Mapping[str, T] = getattr(self, load_sections()[part].name)
+        found: Mapping[str, T] = getattr(self, name_section(part))
         return found
 
     @property

@@ -4,9 +4,9 @@ Every command imports all manifests, so a manifest imports only this module. It 
 is imported by the process that needs it.
 """
 
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Annotated, Literal, NamedTuple, TypeAlias
 
-Reference: TypeAlias = str
+Reference: TypeAlias = Annotated[str, "module:name"]
 """``module:name`` below the feature's folder, such as ``daemon.feature:wire_alerts``."""
 
 

@@ -10,6 +10,7 @@ from aiohttp import web
 from agent.cli.main import main
 from agent.daemon.core.dormant_feature import DormantFeature
 from agent.daemon.core.feature_interface import Core
+from agent.drivers.system.feature_registry import list_features
 from agent.wire.mesh_calls import CALL_DERIVES_FROM
 
 
@@ -33,17 +34,22 @@ def make_routes(core):
         return [feature for feature in core.features if isinstance(feature, DormantFeature)]
 
     async def show(_):
-        awake = [feature.name.partition(":")[2] for feature in list_dormant() if feature.wired]
+        awake = [feature.wiring.partition(":")[2] for feature in list_dormant() if feature.wired]
         prefix = "agent.features."
         modules = [name for name, module in sys.modules.items() if not hasattr(module, "__path__")]
         of_features = [name.removeprefix(prefix) for name in modules if name.startswith(prefix)]
-        return web.json_response({"awake": awake, "modules": of_features})
+        at_start = [
+            feature.name
+            for feature in list_features()
+            if any(isinstance(wiring, str) for wiring in feature.manifest.daemon.wirings)
+        ]
+        return web.json_response({"awake": awake, "modules": of_features, "wired_at_start": at_start})
 
     async def wake_all(_):
         calls = {}
         for feature in list_dormant():
             declared = [kind.__name__ for union in feature.dormant.calls for kind in get_args(union) or [union]]
-            calls[feature.name] = {"declared": sorted(declared), "taken": await list_taken_calls(feature.wake())}
+            calls[feature.wiring] = {"declared": sorted(declared), "taken": await list_taken_calls(feature.wake())}
         return web.json_response(calls)
 
     return [web.get("/test/loaded", show), web.post("/test/wake", wake_all)]

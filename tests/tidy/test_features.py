@@ -34,6 +34,8 @@ def find_used_features(path):
 
 def test_the_list_names_every_folder_once():
     folders = {path.relative_to(AGENT).parts[1] for path in AGENT.glob("features/*/**/*.py")}
+    forgotten = ", ".join(sorted(folders - set(NAMES)))
+    assert not forgotten, f"add {forgotten} to NAMES in agent/features/__init__.py, before web_ui"
     assert sorted(NAMES) == sorted(folders)
 
 

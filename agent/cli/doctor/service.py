@@ -20,6 +20,7 @@ from agent.cli.shared.output import abridged
 from agent.cli.shared.service_user import account_of, service_user
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
 from agent.config.settings import SiteSettings
+from agent.drivers.system.feature_registry import FeatureError
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE, why_fixed
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
@@ -165,6 +166,8 @@ def _programs() -> Finding:
         import_features()
     except ImportError as error:
         return problem(f"{PROGRAMS[0]} does not load: {error}", INSTALL_AGAIN)
+    except FeatureError as error:
+        return problem(f"{error.what}; {error.why}", error.mend)
     return fine("all of them load")
 
 

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import takewhile
 from os.path import commonprefix
 
-from agent.drivers.system.feature_registry import list_features
+from agent.drivers.system.feature_registry import FeatureError, list_features
 from agent.foundation.feature_manifest import Verb
 
 GROUPS = {
@@ -63,10 +63,26 @@ def list_feature_verbs() -> list[Verb]:
 def group_verbs() -> dict[str, list[str]]:
     """Return all verbs by task, in the order of the help."""
     groups = {title: names.split() for title, names in GROUPS.items()}
-    for verb in list_feature_verbs():
-        names = groups[verb.group]
-        names.insert(names.index(verb.before) if verb.before else len(names), verb.name)
+    owners = {name: "the core" for names in groups.values() for name in names}
+    for feature in list_features():
+        for verb in feature.manifest.commands.verbs:
+            _check_verb(feature.name, verb, groups, owners)
+            owners[verb.name] = f"the feature {feature.name}"
+            names = groups[verb.group]
+            names.insert(names.index(verb.before) if verb.before else len(names), verb.name)
     return {title: names for title, names in groups.items() if names}
+
+
+def _check_verb(feature: str, verb: Verb, groups: dict[str, list[str]], owners: dict[str, str]) -> None:
+    if verb.name in owners:
+        problem = f"declares the verb `{verb.name}`, which {owners[verb.name]} has already"
+        raise FeatureError(feature, problem, mend="choose another word")
+    if verb.group not in groups:
+        problem = f"puts `{verb.name}` into the unknown group {verb.group!r}"
+        raise FeatureError(feature, problem, mend=f"choose one of: {', '.join(groups)}")
+    if verb.before and verb.before not in groups[verb.group]:
+        problem = f"puts `{verb.name}` before `{verb.before}`, which is not in its group"
+        raise FeatureError(feature, problem, mend=f"leave `before` out, or choose from: {' '.join(groups[verb.group])}")
 
 
 def examples_section(examples: Sequence[str]) -> str | None:

@@ -28,14 +28,13 @@ from agent.config.settings import SiteSettings
 from agent.daemon.api.data_provenance import NO_DATA, Answerer, DataOutput, itemized, no_data
 from agent.daemon.api.logins import Login
 from agent.daemon.api.roles import View, with_handler
-from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.feature_interface import Core, Feature, load_wiring
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.holdings import Change, Found
 from agent.daemon.core.output_filtering import guarded, guarded_route
 from agent.daemon.core.store_queries import read_meta
 from agent.daemon.core.witness_records import RecordContributor
 from agent.drivers.mesh.server import Handle
-from agent.drivers.system.feature_registry import load
 from agent.drivers.system.ticks import sleep_until_tick
 from agent.foundation.errors import Busy
 from agent.foundation.ids import SiteId
@@ -93,7 +92,7 @@ class DormantFeature(Feature):
 
     def __init__(self, core: Core, name: str, dormant: Dormant) -> None:
         """Use ``add``."""
-        self.name = name
+        self.wiring = name
         self.dormant = dormant
         self.wired: Feature | None = None
         self._core = core
@@ -142,11 +141,11 @@ class DormantFeature(Feature):
             return self.wired
         if self._is_too_late:
             raise Busy(STOPPING)
-        wire: Callable[[Core], Feature] = load(self.name)
+        wire: Callable[[Core], Feature] = load_wiring(self.wiring, is_on_demand=True)
         with self._core.lifecycle.collect_closers(self._closers):
             wired = wire(self._core)
         differences = self._list_differences(wired)
-        assert not differences, f"{self.name} differs from its Dormant in {', '.join(differences)}"
+        assert not differences, f"{self.wiring} differs from its Dormant in {', '.join(differences)}"
         self.wired = wired
         self.checks, self.slow_checks = wired.checks, wired.slow_checks
         self.metrics, self.processes = wired.metrics, wired.processes
@@ -154,7 +153,7 @@ class DormantFeature(Feature):
         for part in wired.note_parts:
             self._core.notes.add(part)
         self._has_woken.set()
-        _log.debug("loaded %s", self.name)
+        _log.debug("loaded %s", self.wiring)
         return wired
 
     def wake_if_used(self) -> None:
@@ -164,7 +163,7 @@ class DormantFeature(Feature):
 
     def get_wired(self, kind: type[Feature]) -> Feature:
         """Wake it if ``kind`` is defined beside its function, because another feature builds on it."""
-        return self.wake() if self.name.startswith(f"{kind.__module__}:") else self
+        return self.wake() if self.wiring.startswith(f"{kind.__module__}:") else self
 
     @property
     def _is_too_late(self) -> bool:

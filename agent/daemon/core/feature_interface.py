@@ -6,6 +6,7 @@ Each feature's folder has a ``feature.py`` with one function that takes the ``Co
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from inspect import iscoroutinefunction
 from itertools import chain
 from pathlib import Path
 from typing import Any, TypeVar
@@ -48,6 +49,7 @@ from agent.drivers.mesh.gossip_transport import GossipSocket
 from agent.drivers.mesh.server import Handle
 from agent.drivers.network import tls
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.feature_registry import FeatureError, load, name_feature
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.training.processes import Trainers
 from agent.foundation.ids import SiteId
@@ -112,6 +114,8 @@ class Feature:
     """Each returns metrics in the Prometheus text format."""
     reconfigure: Sequence[Reconfigure] = ()
     """Each gets the settings whenever keys that are declared with ``is_live`` have changed."""
+    wiring: str = field(default="", init=False)
+    """The qualified reference from which an optional feature was wired, for errors; empty for a part of the core."""
 
     def __post_init__(self) -> None:
         """Refuse an outlet that does not say what it derives from."""
@@ -128,6 +132,31 @@ class Feature:
 
 
 F = TypeVar("F", bound=Feature)
+
+
+def load_wiring(qualified: str, *, is_on_demand: bool) -> Any:
+    """Import the function that wires an optional feature. It must be ``async``, unless it is wired on demand."""
+    wire = load(qualified)
+    name = qualified.partition(":")[2]
+    if is_on_demand and iscoroutinefunction(wire):
+        mend = f"write `def {name}`, and await in Feature.resume"
+        raise FeatureError(qualified, f"has the async function {name} in OnDemand", mend=mend)
+    if not is_on_demand and not iscoroutinefunction(wire):
+        raise FeatureError(qualified, f"has the wiring {name}, which is not async", mend=f"write `async def {name}`")
+    return wire
+
+
+def check_routes(added: Feature, others: Iterable[Feature]) -> None:
+    """Refuse a route that an optional feature has in common with another part of the site."""
+    paths = {(route.method, route.path) for route in added.routes}
+    for other in others:
+        wirings = [feature.wiring for feature in (added, other) if feature.wiring]
+        for route in other.routes if wirings else ():
+            if (route.method, route.path) in paths:
+                owner = f"the feature {name_feature(other.wiring)}" if added.wiring and other.wiring else "the core"
+                problem = f"has the route {route.method} {route.path}, which {owner} has too"
+                module = wirings[0].partition(":")[0].split(".")[3:]  # below agent.features.NAME
+                raise FeatureError(wirings[0], problem, file=f"{'/'.join(module)}.py", mend="choose another path")
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -181,6 +210,7 @@ class Core:
 
     def add(self, feature: F) -> F:
         """Answer the feature's questions and calls from now on, and keep its routes, tasks and checks for later."""
+        check_routes(feature, self.features)
         self.features.append(feature)
         for answerer in feature.questions:
             self.questions.register(answerer.question, guarded(answerer))

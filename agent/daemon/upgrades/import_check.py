@@ -6,7 +6,8 @@ the code does not stay in its memory.
 
 from typing import Final
 
-from agent.drivers.system.feature_registry import load_all
+from agent.daemon.core.feature_interface import load_wiring
+from agent.drivers.system.feature_registry import list_features, load_all
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
 from agent.foundation.errors import AtollError
@@ -18,13 +19,16 @@ CHECK_S_MAX: Final = 120.0
 def import_features() -> None:
     """Import all that the control process may wire."""
     load_all(_list_references)
+    for feature in list_features():
+        for wiring in feature.manifest.daemon.wirings:
+            reference = wiring.wire if isinstance(wiring, OnDemand) else wiring
+            load_wiring(feature.qualify(reference), is_on_demand=isinstance(wiring, OnDemand))
 
 
 def _list_references(manifest: Manifest) -> list[Reference]:
     references = [*manifest.machines, *manifest.daemon.capabilities]
     references += (part.subclass for part in manifest.parts if part.subclass.startswith(("daemon.", "drivers.")))
-    for wiring in manifest.daemon.wirings:
-        references += wiring if isinstance(wiring, OnDemand) else [wiring]
+    references += (wiring.dormant for wiring in manifest.daemon.wirings if isinstance(wiring, OnDemand))
     return references
 
 

@@ -154,6 +154,7 @@ async def test_holdings_and_the_regular_look_notice_a_use(core, monkeypatch):
     await add_toy(core)
     core.toy.is_used = True
     assert await core.holdings.find(TOTALS, b"", Change("retire")) == ["door"]
+    core.features.clear()  # the next one has the same route
     other = await add_toy(core, replace(DORMANT, is_used=lambda core: not core.toy.is_used))
     core.toy.is_used = False
     looking = asyncio.create_task(dormant_feature.keep_looking(core))
