@@ -22,9 +22,7 @@ from agent.client.nearest.trusted_hosts import TrustedHosts
 from agent.client.progress import Progress, warn
 from agent.client.values import is_a
 from agent.drivers.system.extras import require
-from agent.features.streams.cli.counts import count_rows
-from agent.features.streams.cli.watch import newest_id, read_events
-from agent.features.streams.logic.answers import FleetCounts
+from agent.drivers.system.feature_registry import require_feature
 from agent.foundation.errors import Unreachable, UsageError
 from agent.wire.answers.jobs import MeasuredRound
 
@@ -145,6 +143,7 @@ class Client:
         given = _list_texts(texts)
         if not given:
             return []
+        require_feature("language", "the client cannot embed texts")
         from agent.features.language.cli.encoder_requests import embed_in_batches, vectors_in  # noqa: PLC0415 - an optional feature
 
         calls = ModelCalls(self._site, model, residency, self._failover)
@@ -167,6 +166,7 @@ class Client:
         given = _list_texts(documents)
         if not given:
             return []
+        require_feature("language", "the client cannot rerank documents")
         from agent.features.language.cli.encoder_requests import RERANK_PATH  # noqa: PLC0415 - an optional feature
 
         calls = ModelCalls(self._site, model, residency, self._failover)
@@ -191,10 +191,16 @@ class Client:
 
     def events(self, stream: str, *, after: int = 0) -> "DataFrame":
         """Return the events of a stream that this site still has, or those after the event with this id."""
+        require_feature("streams", "the client cannot read events")
+        from agent.features.streams.cli.watch import newest_id, read_events  # noqa: PLC0415 - an optional feature
+
         return frames.events(read_events(self._site, stream, int(after), until=newest_id(self._site, stream)))
 
     def watch(self, stream: str, *, after: int | None = None) -> Generator[dict[str, Any], None, None]:
         """Yield a stream's events without end, from this call on or after an id, also across restarts of the site."""
+        require_feature("streams", "the client cannot read events")
+        from agent.features.streams.cli.watch import newest_id, read_events  # noqa: PLC0415 - an optional feature
+
         return read_events(self._site, stream, newest_id(self._site, stream) if after is None else int(after))
 
     def counts(
@@ -212,6 +218,10 @@ class Client:
 
         A site that does not answer raises ``Unreachable``. With ``partial``, it gets a row that says so in ``state``.
         """
+        require_feature("streams", "the client cannot read totals")
+        from agent.features.streams.cli.counts import count_rows  # noqa: PLC0415 - an optional feature
+        from agent.features.streams.logic.answers import FleetCounts  # noqa: PLC0415 - as above
+
         first, last = (f"{day:%Y-%m-%d}" if isinstance(day, date) else day for day in (since, until))
         named = [] if stream is None else [stream]
         found = FleetCounts.read(
@@ -229,7 +239,7 @@ class Client:
         A client with a ``token`` or a ``url`` reads the usage of its own application. If the report lacks a site, that
         raises ``Unreachable``, unless ``partial`` is set.
         """
-        # Here, so that the client also works in a program without that feature.
+        require_feature("applications", "the client cannot read the usage")
         from agent.client.usage_reports import read_own_usage, spell_parameters, usage_frame  # noqa: PLC0415
 
         parameters = spell_parameters(options)
@@ -241,6 +251,7 @@ class Client:
 
     def describe(self, dataset: str, **options: Any) -> "DataFrame":
         """Return ``atoll dataset describe`` with a row for each column; ``attrs`` has ``sites`` and ``rows``."""
+        require_feature("privacy", "the client cannot describe a dataset")
         frames.pandas()  # before any privacy budget is spent
         return frames.as_spelt(frames.statistics(self.run("dataset describe", dataset, **options)), options)
 
@@ -366,6 +377,7 @@ class Client:
 
 
 def _import_fitted_models() -> ModuleType:
+    require_feature("tables", "the client cannot push a model for tables")
     require("tables", "the model cannot be checked", ("pandas", "scipy"))
     from agent.client import fitted_models  # noqa: PLC0415 - needs these packages
 

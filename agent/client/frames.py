@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Any
 from agent.cli.jobs.metrics_formatting import metrics_of, names_in
 from agent.cli.shared.client import Json
 from agent.drivers.system.extras import require
-from agent.features.streams.cli.counts import COLUMNS
-from agent.features.streams.logic.total_periods import FIGURES
 from agent.logic.bundles.column_kinds import column_name
 from agent.wire.answers.jobs import JobDetails, MeasuredRound
 
@@ -62,6 +60,9 @@ def events(found: Iterable[Json]) -> "DataFrame":
 
 def counts(rows: Iterable[Json]) -> "DataFrame":
     """Return the totals. Sites differ in their time zones, so ``start`` is in UTC; ``day`` and ``hour`` are local."""
+    from agent.features.streams.cli.counts import COLUMNS  # noqa: PLC0415 - an optional feature
+    from agent.features.streams.logic.total_periods import FIGURES  # noqa: PLC0415 - as above
+
     frame = table(rows, COLUMNS)[[*COLUMNS]]
     frame.insert(COLUMNS.index("start"), "hour", frame["start"].astype("string").str[11:13].astype("Int64"))
     figures = {name: pandas().to_numeric(frame[name]) for name in FIGURES}

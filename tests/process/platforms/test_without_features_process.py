@@ -1,8 +1,6 @@
 """A program without one of its features, and without those that require it, still makes a working site."""
 
 import json
-import re
-import shutil
 import sqlite3
 import subprocess
 import sys
@@ -11,20 +9,19 @@ from contextlib import closing
 import httpx
 import pytest
 from daemon_cluster import (
-    CLI_S_MAX,
     ROOT,
     Daemon,
     digits,
     found,
     has_finished,
     join,
-    patient,
     running,
     scratch,
     submit_job,
     wait_for,
     write_digits,
 )
+from program_copy import SiteOfCopy, copy_without
 
 from agent.drivers.system.feature_registry import list_features
 from agent.foundation.state_entries import StateFile
@@ -37,6 +34,32 @@ UPGRADE_CHECK = (
     "import asyncio; from agent.daemon.upgrades.import_check import require_features; asyncio.run(require_features())"
 )
 PRIVATE_JOB = 'name = "a"\ndataset = "digits"\nrecipe = "mnist-2nn"\nrounds = 1\n[privacy]\n'
+USE_CLIENT = """
+import json, sys
+from agent.client import Client, Refused
+
+client = Client(sys.argv[1])
+assert client.status()["name"] == "shop"
+assert client.ask("double", {"x": [[1, 2]]}) == [[2, 4]]
+assert client.run("members")
+for method, arguments, feature in json.loads(sys.argv[2]):
+    try:
+        getattr(client, method)(*arguments)
+    except Refused as error:
+        assert error.why == f"this program lacks the feature {feature}", error
+    else:
+        sys.exit(f"{method} works without {feature}")
+"""
+METHODS_OF_FEATURES = [
+    ("embed", ["model", "text"], "language"),
+    ("rerank", ["model", "query", ["text"]], "language"),
+    ("events", ["door"], "streams"),
+    ("watch", ["door"], "streams"),
+    ("counts", [], "streams"),
+    ("usage", [], "applications"),
+    ("describe", ["digits"], "privacy"),
+    ("push", [{"a fitted": "model"}, "name"], "tables"),
+]
 
 
 def with_dependents(name):
@@ -47,33 +70,10 @@ def with_dependents(name):
     return removed
 
 
-def copy_without(folder, removed):
-    """Copy the program, remove the folders and lines of these features, and return its command."""
-    for name in ("agent", "firmware_profiles"):
-        shutil.copytree(ROOT / name, folder / name)
-    listing = folder / "agent/features/__init__.py"
-    for name in removed:
-        shutil.rmtree(folder / "agent/features" / name)
-        text, count = re.subn(rf'(?m)^    "{name}",.*\n', "", listing.read_text())
-        assert count == 1
-        listing.write_text(text)
-    return "env", f"PYTHONPATH={folder}", sys.executable, "-P", "-m", "agent"
-
-
-class ReducedSite(Daemon):
-    """Its commands are those of its ``program``, too."""
-
-    def cli(self, *arguments, ok=True):
-        command = [*self.program, *arguments, "--config", str(self.config)]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=patient(CLI_S_MAX), check=False)
-        assert done.returncode == 0 or not ok, f"{arguments}: {done.stdout}{done.stderr}\n{self.log()}"
-        return done
-
-
 @pytest.mark.parametrize("name", FEATURES)
 def test_a_site_without_the_feature_joins_serves_and_trains(name):
     with scratch() as folder:
-        hub, shop = found(folder, "hub"), ReducedSite(folder, "shop")
+        hub, shop = found(folder, "hub"), SiteOfCopy(folder, "shop")
         shop.program = copy_without(folder / "program", with_dependents(name))
         for verb in FEATURES[name].commands.verbs:
             assert "unknown verb" in shop.cli(verb.name, ok=False).stderr
@@ -105,6 +105,8 @@ def test_a_site_without_the_feature_joins_serves_and_trains(name):
             assert shop.model("double", "1")["state"] == "ready"
             assert json.loads(shop.cli("infer", "double", "x=[[1, 2]]").stdout) == [[2, 4]]
             shop.cli("reload")
+            refused = json.dumps([call for call in METHODS_OF_FEATURES if call[-1] in with_dependents(name)])
+            subprocess.run([*shop.program[:-2], "-c", USE_CLIENT, shop.config, refused], check=True, timeout=120)
 
             # The job's round needs both sites.
             wait_for(lambda: has_finished(shop.listed_job(job)), 120, "the job ends", [hub, shop])
@@ -113,7 +115,7 @@ def test_a_site_without_the_feature_joins_serves_and_trains(name):
 
 def test_a_site_that_cannot_enforce_limits_refuses_only_the_applications_that_have_some():
     with scratch() as folder:
-        hub, shop = found(folder, "hub"), ReducedSite(folder, "shop")
+        hub, shop = found(folder, "hub"), SiteOfCopy(folder, "shop")
         shop.program = copy_without(folder / "program", with_dependents("applications"))
         with running(hub, shop):
             join(hub.start().wait_ready(), shop)
@@ -143,7 +145,7 @@ def test_a_site_that_cannot_enforce_limits_refuses_only_the_applications_that_ha
 
 def test_the_doctor_and_an_upgrade_notice_a_dormant_feature_that_does_not_import():
     with scratch() as folder:
-        site = ReducedSite(folder, "shop")
+        site = SiteOfCopy(folder, "shop")
         site.program = copy_without(folder / "program", ())
         check = [*site.program[:-2], "-c", UPGRADE_CHECK]
         subprocess.run(check, check=True, timeout=120)
@@ -157,7 +159,7 @@ def test_the_doctor_and_an_upgrade_notice_a_dormant_feature_that_does_not_import
 
 def test_a_site_without_language_models_refuses_what_needs_them_and_stores_their_models():
     with scratch() as folder:
-        hub, shop = found(folder, "hub"), ReducedSite(folder, "shop")
+        hub, shop = found(folder, "hub"), SiteOfCopy(folder, "shop")
         shop.program = copy_without(folder / "program", with_dependents("language"))
         shop.configure(f'[upstreams.ollama]\nurl = "http://{hub.http}/v1"')
         with running(hub, shop):
@@ -192,7 +194,7 @@ def read_ledger_rows(site):
 
 def test_a_site_without_privacy_runs_no_protected_job_and_keeps_its_ledger():
     with scratch() as folder:
-        hub, shop = found(folder, "hub"), ReducedSite(folder, "shop")
+        hub, shop = found(folder, "hub"), SiteOfCopy(folder, "shop")
         shop.program = whole = (sys.executable, "-m", "agent")
         digits(samples=200)(hub)
         data = write_digits(shop.folder / "data", part=1, samples=200)
