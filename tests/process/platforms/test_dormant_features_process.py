@@ -9,27 +9,13 @@ from typing import get_args
 import httpx
 import pytest
 from daemon_cluster import ROOT, admit, found, running, scratch, start_together, wait_for
+from idle_modules import ALWAYS_LOADED, list_unexpected
 
 from agent.config.holding_kinds import Operation
 
 pytestmark = pytest.mark.process
 
 AGENT = ("env", f"PYTHONPATH={ROOT}", sys.executable, str(ROOT / "tests/process/reporting_agent.py"))
-DECLARATIONS = ("*.manifest", "*.settings", "*.settings.*", "*.dormant")
-ALWAYS_LOADED = {
-    "applications.daemon.usage.*": "every site counts usage, and keeps copies of the counts of others",
-    "applications.logic.usage.*": "the same",
-    "applications.drivers.usage_store": "the same",
-    "applications.logic.answers": "the same",
-    "applications.daemon.application_enforcement": "a check that every status runs",
-    "applications.daemon.token_expiry": "the same",
-    "web_ui.daemon.history.*": "every site records its history",
-    "web_ui.drivers.history_file": "the same",
-    "demand.daemon.unknown_locations": "finds a misspelt site in any deployment",
-    "privacy.*": "budgets and secure sums are parts of the machines of jobs",
-    "trees.daemon.allowed_columns": "what the settings allow, which the site's pure machine gets at the start",
-    "trees.logic.permission": "the same",
-}
 
 
 def list_awake(site):
@@ -71,8 +57,7 @@ def test_an_idle_site_loads_only_what_it_uses_and_looks_the_same_with_all_loaded
 
     loaded = hub.get("/test/loaded")
     assert loaded["awake"] == []
-    allowed = (*DECLARATIONS, *ALWAYS_LOADED)
-    assert [name for name in loaded["modules"] if not any(fnmatchcase(name, pattern) for pattern in allowed)] == []
+    assert list_unexpected(loaded) == []
     assert [pattern for pattern in ALWAYS_LOADED if not any(fnmatchcase(n, pattern) for n in loaded["modules"])] == []
 
     # A feature refuses to wake if it has other routes, views, questions, documents or holdings than it has declared.
