@@ -82,13 +82,24 @@ def test_a_misspelt_name_in_the_list(add):
         ('("code:wier",)', "that module has no wier"),
         ('("code:wire")', "no tuple in `wirings`"),
         ('(OnDemand("code:wire_now", "code:Part"))', "no tuple in `wirings`"),
-        ('("code:wire_now",)', "wire_now, which is not async"),
-        ('(OnDemand("code:wire", "code:Part"),)', "the async function wire in OnDemand"),
     ],
 )
 def test_a_wrong_wiring(add, wirings, problem):
     add(f"daemon=Daemon(wirings={wirings})")
     with refused(problem):
+        import_features()
+
+
+@pytest.mark.parametrize(
+    ("wirings", "problem"),
+    [
+        ('("code:wire_now",)', "wire_now, which is not async"),
+        ('(OnDemand("code:wire", "code:Part"),)', "the async function wire in OnDemand"),
+    ],
+)
+def test_a_wrong_kind_of_function_names_its_file(add, wirings, problem):
+    add(f"daemon=Daemon(wirings={wirings})")
+    with refused(problem, "code.py"):
         import_features()
 
 

@@ -137,13 +137,19 @@ F = TypeVar("F", bound=Feature)
 def load_wiring(qualified: str, *, is_on_demand: bool) -> Any:
     """Import the function that wires an optional feature. It must be ``async``, unless it is wired on demand."""
     wire = load(qualified)
-    name = qualified.partition(":")[2]
+    name, file = qualified.partition(":")[2], _name_file(qualified)
     if is_on_demand and iscoroutinefunction(wire):
         mend = f"write `def {name}`, and await in Feature.resume"
-        raise FeatureError(qualified, f"has the async function {name} in OnDemand", mend=mend)
+        raise FeatureError(qualified, f"has the async function {name} in OnDemand", file=file, mend=mend)
     if not is_on_demand and not iscoroutinefunction(wire):
-        raise FeatureError(qualified, f"has the wiring {name}, which is not async", mend=f"write `async def {name}`")
+        mend = f"write `async def {name}`"
+        raise FeatureError(qualified, f"has the wiring {name}, which is not async", file=file, mend=mend)
     return wire
+
+
+def _name_file(qualified: str) -> str:
+    """Return the file of ``agent.features.NAME.module:function``, below the feature's folder."""
+    return "/".join(qualified.partition(":")[0].split(".")[3:]) + ".py"
 
 
 def check_routes(added: Feature, others: Iterable[Feature]) -> None:
@@ -155,8 +161,7 @@ def check_routes(added: Feature, others: Iterable[Feature]) -> None:
             if (route.method, route.path) in paths:
                 owner = f"the feature {name_feature(other.wiring)}" if added.wiring and other.wiring else "the core"
                 problem = f"has the route {route.method} {route.path}, which {owner} has too"
-                module = wirings[0].partition(":")[0].split(".")[3:]  # below agent.features.NAME
-                raise FeatureError(wirings[0], problem, file=f"{'/'.join(module)}.py", mend="choose another path")
+                raise FeatureError(wirings[0], problem, file=_name_file(wirings[0]), mend="choose another path")
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
