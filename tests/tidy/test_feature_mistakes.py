@@ -99,7 +99,7 @@ def test_a_wrong_wiring(add, wirings, problem):
 )
 def test_a_wrong_kind_of_function_names_its_file(add, wirings, problem):
     add(f"daemon=Daemon(wirings={wirings})")
-    with refused(problem, "code.py"):
+    with refused(problem, "toy/code.py"):
         import_features()
 
 

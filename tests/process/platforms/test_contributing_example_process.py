@@ -93,9 +93,9 @@ def test_the_example_loads_on_demand_as_the_guide_says(site):
 
 def test_mistakes_reach_the_author_without_a_traceback(site):
     manifest = site.copy / GREETER / "manifest.py"
-    replace(manifest, 'settings=(Section("greeter", "settings:GreeterPart"),),', "")
+    replace(manifest, 'settings=(Section("greeter", "settings:GreeterSection"),),', "")
     site.start().wait_ready()
-    assert "the feature greeter reads GreeterPart" in site.cli("greet", ok=False).stderr
+    assert "the feature greeter reads GreeterSection" in site.cli("greet", ok=False).stderr
     site.stop()
 
     replace(site.copy / GREETER / "daemon/feature.py", "/1/greeting", "/1/status")
