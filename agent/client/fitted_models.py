@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.client.own_code import name_lambdas, write_own_code
+from agent.client.pandas_objects import replace_pandas_objects
 from agent.drivers.system.extras import require
 from agent.features.tables.cli.table_options import LASTING_OPTIONS
 from agent.features.tables.cli.table_push import read_missing
@@ -115,10 +116,10 @@ def _save_model(model: Any, folder: Path, options: dict[str, Any]) -> Path:
     parts = [*walk_parts(model)]
     with name_lambdas(parts):
         try:
-            skops.dump(model, path)
+            skops.dump(replace_pandas_objects(model), path)
             foreign = [name for name in skops.get_untrusted_types(file=path) if not is_trusted(name)]
         except Exception as error:  # noqa: BLE001 - an object may raise anything when it is saved
-            mend = "keep only numbers, texts, arrays, lists, dicts and estimators in its attributes"
+            mend = "keep only numbers, texts, arrays, DataFrames, Series, lists, dicts and estimators in its attributes"
             raise UsageError("skops cannot save the model", why=summarize_error(error), mend=mend) from None
         if not options.get("code") and write_own_code(parts, folder / "code"):
             options["code"] = folder / "code"

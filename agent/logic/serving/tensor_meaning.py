@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 import orjson
 
 from agent.foundation.frozen_struct import Struct
-from agent.logic.bundles.cell_values import OTHERS
+from agent.logic.bundles.cell_values import OTHERS, composed
 from agent.logic.serving.model_signature import PLATFORM, Signature
 from agent.logic.serving.named.model_names import ModelNames, Term, names_of
 from agent.logic.serving.onnx.class_labels import labels_in
@@ -125,14 +125,19 @@ def _describe_scale(term: Term) -> str:
 def _describe_outputs(names: ModelNames) -> _Facts:
     classes = {entry.classes: ".".join(entry.path) for entry in names.entries if entry.classes}
     if names.prediction is not None:
-        yield from _describe_classes(dict(enumerate(names.prediction.classes)))
+        yield from _describe_classes(_number_classes(names.prediction.classes))
         for index, term in enumerate(names.prediction.values):
             place = f"element {index} of the response"
             if len(names.prediction.values) > 1:
                 yield from _describe_column(place, term)
             yield place, _describe_scale(term)
     for labels, path in classes.items():
-        yield from _describe_classes(dict(enumerate(labels)), f" of {path!r}" if len(classes) > 1 else "")
+        yield from _describe_classes(_number_classes(labels), f" of {path!r}" if len(classes) > 1 else "")
+
+
+def _number_classes(classes: Sequence[str]) -> dict[int, str]:
+    """Pushes of release 0.5 normalized the labels, so the same model must not seem to have other classes now."""
+    return {index: composed(label).strip() for index, label in enumerate(classes)}
 
 
 def _describe_classes(labels: Mapping[int, str], suffix: str = "") -> _Facts:

@@ -88,8 +88,9 @@ def _read_answers(table: Any, predictor: Predictor, given: Sequence[str], width:
 def _find_places(labels: Any, classes: Sequence[Any], given: Sequence[str]) -> list[int]:
     places = []
     for names in ([*map(class_name, classes)], given):
-        numbers = ClassNumbers(names)
-        places = [numbers.number(class_name(label)) for label in labels]
+        exact = {name: at for at, name in enumerate(names)}
+        similar = ClassNumbers(names)
+        places = [exact.get(name, similar.number(name)) for name in map(class_name, labels)]
         if min(places) >= 0:
             break
     return places

@@ -84,6 +84,11 @@ def write_labels(names: ModelNames, classes: Sequence[str]) -> dict[str, str]:
     return {"labels": orjson.dumps(classes).decode()}
 
 
+def are_text_labels(labels: Sequence[object], names: Sequence[str]) -> bool:
+    """Whether the names of the classes are the library's own labels, so that a client must not make 1 of "1"."""
+    return all(isinstance(label, str) for label in labels) and [*labels] == [*names]
+
+
 def choose_form(
     predictor: Predictor, answers: Answers, given: Sequence[str], target: str, *, has_rows: bool
 ) -> AnswerForm:
@@ -103,6 +108,8 @@ def choose_form(
     width = answers.numbers.shape[1]
     has_class_outputs = bool(classes) and not is_told
     has_text_labels = keeps_type and bool(classes) and not class_type
+    if classes and not keeps_type:
+        has_text_labels = are_text_labels(predictor.classes[0], classes[0])
     return AnswerForm(
         classes, class_type, width, answers.numbers.dtype.name, has_class_outputs, column_name(target), has_text_labels
     )

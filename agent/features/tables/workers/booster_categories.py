@@ -1,6 +1,7 @@
 """Finds the columns of a booster that have categories, and the order of their codes."""
 
 import json
+import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
@@ -100,17 +101,40 @@ def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn], r
     if len(places) != len(lists) or any(max(codes.get(at) or [0]) >= len(found[at]) for at in places):
         raise _unknown_columns(lists)
 
+    last_codes = _find_columns_like_codes(booster, ranges)
     for at in sorted(found.keys() - certain):
         count = len(found[at])
-        rivals = [other for other, seen in enumerate(ranges) if seen == f"[0:{count - 1}]" and other not in found]
+        rivals = [last for other, last in last_codes.items() if other not in found and last < count]
         if not rivals or at not in columns or found[at] == [*range(count)]:
             continue
+        are_words = not all(_is_number(category) for category in found[at])
+        if not are_words and codes.get(at) and max(rivals) > max(codes[at]):  # another column fits the list better
+            raise _unknown_columns(lists)
+        if count - 1 not in rivals:
+            continue
         remark = f"only {columns[at].name!r} takes {_show(found[at])}; if another column has them"
-        if isinstance(found[at][0], str):  # if texts belong to the other column, every request is refused
+        if are_words:  # if they belong to the other column, its requests are refused
             remarks.append(f"{remark}, {_STATE}")
         else:  # released programs push such files, which is right unless they were fitted with categorical_feature
             remarks.append(f"WARNING: {remark}, the predictions will be wrong; {_STATE}")
     return found
+
+
+def _find_columns_like_codes(booster: Any, ranges: Sequence[str]) -> dict[int, int]:
+    """Return the highest value of each column of numbers that may have had the codes of ordered categories."""
+    matches = {at: re.fullmatch(r"\[\d+:(\d+)\]", seen) for at, seen in enumerate(ranges)}
+    last_codes = {at: int(found[1]) for at, found in matches.items() if found}
+    splits = re.findall(r"^split_feature=(.*)\n.*\nthreshold=(.*)", booster.model_to_string(), re.MULTILINE)
+    for features, thresholds in splits:
+        for at, threshold in zip(map(int, features.split()), map(float, thresholds.split()), strict=True):
+            if math.isfinite(threshold) and round(2 * threshold, 6) % 1:  # it is not midway between two integers
+                last_codes.pop(at, None)
+    return last_codes
+
+
+def _is_number(category: Any) -> bool:
+    """A column of numbers would also take the text "3" in CSV."""
+    return not isinstance(category, str) or bool(re.fullmatch(r"-?[\d.]+", category))
 
 
 def _unknown_columns(lists: Sequence[Sequence[Any]]) -> UsageError:

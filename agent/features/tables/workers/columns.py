@@ -9,7 +9,7 @@ import numpy as np
 import pandas as pd
 
 from agent.foundation.errors import UsageError
-from agent.logic.bundles.cell_values import OTHERS, composed
+from agent.logic.bundles.cell_values import OTHERS
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.named.model_names import CLASS, NUMBER, TEXT, Column, Term
 from agent.logic.serving.named.rows import Row
@@ -89,16 +89,16 @@ class TableColumn:
 
 
 def class_name(value: Any) -> str:
-    """Return a category or class as requests and answers spell it."""
+    """Return a category or class as requests and answers spell it; a text stays as it is."""
     if pd.isna(value):
         return ""
     is_whole = isinstance(value, float | np.floating) and float(value).is_integer()
-    return composed(str(int(value) if is_whole else value)).strip()
+    return str(int(value) if is_whole else value)
 
 
 def named_categories(values: Sequence[Any], column: str, missing: Any = np.nan) -> dict[str, Any]:
     """Return the categories by name, followed by a missing and an unseen one."""
-    named = {str(value) if isinstance(value, str) else class_name(value): value for value in values}
+    named = {class_name(value): value for value in values}
     if len(named) < len(values) or OTHERS in named:
         raise UsageError(
             f"requests could not tell the categories of {column!r} apart",

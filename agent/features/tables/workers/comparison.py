@@ -1,6 +1,7 @@
 """Compares a converted model with its original on made-up rows, which it reads as a site reads a request."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -10,6 +11,7 @@ import pandas as pd
 from agent.features.tables.workers.columns import TableColumn, build_input, frame_of
 from agent.features.tables.workers.graph import Scores, session_of
 from agent.foundation.errors import UsageError
+from agent.logic.serving.named.answers import DIGITS
 from agent.logic.serving.named.model_names import ModelNames
 from agent.logic.serving.named.rows import Row, RowReader
 
@@ -22,6 +24,10 @@ CERTAIN, HALVINGS = 0.99, 20
 """The search for rows whose probabilities are all lower ends at a millionth of the distance between two rows."""
 LANDMARK_MAX: Final = 1e30
 """Larger thresholds only separate missing values from all others."""
+FAR: Final = (1e24, 1e30)
+"""Beyond the thresholds of any tree, and within the range of float32."""
+FLOAT64_ROUNDING: Final = 1e-12
+"""What another order of the same operations may change, relative to a value's size."""
 ODD_WORDS: Final = ("Größe", "CAFÉ", "cafe\u0301", "İ", "ΟΔΟΣ", "東京", "😀", "x", "it's", "a_1", "m²", "the")
 GAPS: Final = (" ", " ", " ", "  ", ", ", "\n", "-", "\xa0", "")
 WORDS_MAX: Final = 12
@@ -61,6 +67,16 @@ class Original:
             half = len(rows) // 2
             return self.accepts(rows[:half]) + self.accepts(rows[half:]) if half else [False]
 
+    def extrapolates(self) -> bool:
+        """Whether its values grow with its inputs. Then made-up rows do not show how large the real ones are."""
+        for sign in (1, -1):
+            rows = [[sign * far if column.is_number else column.usual_cell() for column in self.columns] for far in FAR]
+            with suppress(ValueError):  # it may refuse negative numbers, say
+                nearer, farther = self.answers(rows)
+                if (nearer != farther).any() or np.isinf(farther).any():
+                    return True
+        return False
+
 
 def compare(
     original: Original, content: bytes, names: ModelNames, random: np.random.Generator
@@ -81,7 +97,7 @@ def compare(
         of_their_class = theirs[every_row, original.classes(rows)]
         is_right &= abs(of_our_class - of_their_class) <= DIFFERENCE_MAX
     else:
-        _check_digits(ours, theirs)
+        _check_digits(ours, theirs, keeps_digits=names.keeps_digits)
     if not is_right.all():
         wrong = is_right.argmin()
         raise UsageError(
@@ -91,11 +107,17 @@ def compare(
     return f"it predicts {len(rows)} made-up rows as the original does, within {differences.max():.0e}", records
 
 
-def _check_digits(ours: Any, theirs: Any) -> None:
+def _check_digits(ours: Any, theirs: Any, *, keeps_digits: bool) -> None:
     """Refuse values such as times, whose differences lie in the digits that float32 lacks."""
+    if not keeps_digits:  # at least older sites answer with these digits
+        ours = np.char.mod(f"%.{DIGITS}g", ours).astype(np.float32)
     spread = np.ptp(theirs, axis=0)
+    size = abs(theirs).min(axis=0)
     rounding = abs(theirs.astype(ours.dtype) - theirs).max(axis=0)
-    if (rounding > DIFFERENCE_MAX * spread)[spread > 0].any():
+    error = abs(ours - theirs).max(axis=0)
+    # Far from zero, as times are, an error can be a tiny share of the value and still be minutes.
+    loses_units = (size > spread) & (error >= np.maximum(1, FLOAT64_ROUNDING * size))
+    if ((rounding > DIFFERENCE_MAX * spread) | loses_units)[spread > 0].any():
         raise UsageError("its predictions need more digits than float32 has")
 
 

@@ -63,7 +63,7 @@ def summarize_error(error: BaseException) -> str:
 
 
 def walk_parts(model: Any) -> Iterator[Any]:
-    """Yield the model and every object in it, each once."""
+    """Yield the model and every object in it, each once; a pandas object counts as one."""
     seen = {}  # holds the objects, so that no id is used again
     waiting = [model]
     while waiting:
@@ -82,5 +82,5 @@ def walk_parts(model: Any) -> Iterator[Any]:
             waiting += [part.func, part.args, part.keywords]
         elif isinstance(part, MethodType):
             waiting.append(part.__self__)
-        elif not isinstance(part, type | FunctionType):
+        elif not isinstance(part, type | FunctionType) and library_of(part) != "pandas":
             waiting += getattr(part, "__dict__", {}).values()

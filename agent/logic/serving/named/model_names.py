@@ -1,6 +1,7 @@
 """The note of a trained model: its columns, how they become its inputs, and what its output means."""
 
 import math
+import re
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
@@ -66,6 +67,11 @@ class Column:
         """The numbers of its classes, as they are spelt and as a data set stores them."""
         spelt = {name: number for number, name in enumerate(self.classes)}
         return {composed(name).strip(): number for name, number in spelt.items()} | spelt
+
+    @cached_property
+    def classes_in_csv(self) -> Mapping[str, str]:
+        """Its classes by what is left of them in CSV, whose reader unifies line ends and drops null characters."""
+        return {re.sub(r"\r\n?", "\n", name).replace("\0", ""): name for name in self.classes}
 
     @cached_property
     def has_mixed_codes(self) -> bool:
@@ -174,6 +180,8 @@ class ModelNames:
     """``INTEGER``, ``NUMBER`` or ``BOOLEAN`` if the answered class has that type; otherwise it is a text."""
     keeps_digits: bool = False
     """The numbers of an answer are not rounded to the digits of float32."""
+    keeps_value_digits: bool = False
+    """As ``keeps_digits``, for a regressor that is not ``is_strict``. Release 0.5 does not know it, and rounds."""
     has_text_labels: bool = False
     """The library's own labels are texts, even if they look like numbers."""
     mixes_rows: bool = False
@@ -309,6 +317,7 @@ def read_names(note: str) -> ModelNames | None:
             int(found.get("rows_max", 0)),
             class_type=str(found.get("class_type", "")),
             keeps_digits=bool(found.get("keeps_digits")),
+            keeps_value_digits=bool(found.get("keeps_value_digits")),
             has_text_labels=bool(found.get("has_text_labels")),
             mixes_rows=bool(found.get("mixes_rows")),
         )

@@ -99,7 +99,7 @@ def _read_classes(column: Column, cells: Sequence[str], reader: ValueReader) -> 
     if column.spelling.has_number_classes:
         return reader.read_numbers(cells, column.notation)
     if column.is_exact:
-        spellings = {cell: _respell_category(column, cell) for cell in others}
+        spellings = {cell: column.classes_in_csv.get(cell) or _respell_category(column, cell) for cell in others}
         return [spellings.get(cell, cell) for cell in cells]
     doubtful = {cell for cell in others if TWO_MEANINGS.fullmatch(cell.strip())}
     if not doubtful or not all(name == OTHERS or POINT.cell.fullmatch(name) for name in column.classes):

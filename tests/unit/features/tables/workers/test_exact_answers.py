@@ -1,0 +1,138 @@
+"""Values and labels are the library's own, also after a push without rows."""
+
+import lightgbm
+import numpy as np
+import pandas as pd
+import pytest
+import xgboost
+from sklearn import ensemble, linear_model, tree
+
+from agent.client import frames
+from agent.client.fitted_models import save_fitted
+from agent.features.tables.workers.saved_models import load
+from agent.foundation.errors import UsageError
+from agent.logic.serving.named.model_names import names_of
+from agent.logic.serving.tensor_meaning import read_meaning
+from tests.served_tables import ask_library, check_answers, push
+from tests.unit.features.tables.workers.example_rows import AMOUNT, GRADE, LGB, NUMBERS, ROWS, encode
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+NOW = 1.76e9
+YEAR_S = 365 * 86400
+
+
+def test_a_model_that_does_not_show_how_large_its_values_are_keeps_all_digits_and_needs_no_library():
+    rows = NUMBERS.assign(left_at=NOW + 400 * np.arange(len(NUMBERS)))
+    model = linear_model.LinearRegression().fit(rows, rows.left_at + 90 * rows.age)
+    served = push(model)
+    assert served.decision.runtime == "onnx"
+    assert not names_of(served.signature).is_strict
+    assert [answer["value"] for answer in served.ask(rows)] == pytest.approx(model.predict(rows), abs=1e-3, rel=0)
+
+
+@pytest.mark.parametrize("model", [tree.DecisionTreeRegressor(), xgboost.XGBRegressor(n_estimators=9, n_jobs=1)])
+def test_trees_that_predict_the_times_of_a_whole_year_keep_their_seconds(model):
+    model.fit(NUMBERS, NOW + YEAR_S * AMOUNT / np.ptp(AMOUNT))
+    values = np.array([answer["value"] for answer in push(model).ask(NUMBERS)])
+    wanted = model.predict(NUMBERS)
+    np.testing.assert_array_equal(values.astype(wanted.dtype), wanted)
+
+
+@pytest.mark.parametrize("scale", [1, 1e7])
+def test_trees_that_predict_amounts_are_still_converted_to_float32(scale):
+    served = push(ensemble.GradientBoostingRegressor(n_estimators=30).fit(NUMBERS, scale * AMOUNT))
+    assert (served.decision.runtime, served.signature.outputs[0].datatype.name) == ("onnx", "FP32")
+
+
+@pytest.mark.parametrize("stars", [[1, 2, 3, 4, 5], [*"12345"], [1, 2, 3, 4, 5, 6]])
+def test_lightgbm_needs_rows_if_its_categories_fit_another_column_better(stars):
+    codes = np.arange(len(GRADE)) % 5
+    rows = pd.DataFrame({"stars": pd.Categorical.from_codes(codes, stars, ordered=True), "channel": GRADE})
+    model = lightgbm.LGBMRegressor(**LGB).fit(rows, codes + GRADE, categorical_feature=["channel"])
+    with pytest.raises(UsageError, match=r"which columns have its categories.*--rows"):
+        push(model)
+    for options in {"rows": rows}, {"categories": {"stars": stars}}:
+        values = [answer["value"] for answer in push(model, **options).ask(rows)]
+        assert values == pytest.approx(model.predict(rows), rel=1e-5)
+
+
+def test_an_unused_category_of_lightgbm_needs_no_rows_beside_a_column_with_fractions():
+    share = np.linspace(0, 3, len(GRADE))
+    rows = pd.DataFrame({"share": share, "size": pd.Categorical.from_codes(GRADE, [10, 20, 30, 40])})
+    model = lightgbm.LGBMRegressor(**LGB).fit(rows, share + GRADE)
+    assert [answer["value"] for answer in push(model).ask(rows)] == pytest.approx(model.predict(rows), rel=1e-5)
+
+
+@pytest.mark.parametrize("options", [{}, {"rows": NUMBERS}, {"runtime": "library"}])
+@pytest.mark.parametrize("labels", [[" <=50K", "cafe\u0301", "a\xa0b\n"], ["a", "a ", "A"], ["1", "2", "3"]])
+def test_a_label_is_the_text_that_the_library_has(labels, options):
+    model = tree.DecisionTreeClassifier().fit(NUMBERS, np.array(labels)[GRADE])
+    served = push(model, **options)
+    answers = served.ask(NUMBERS)
+    check_answers(answers, ask_library(model, NUMBERS))
+    assert [*answers[0]["probabilities"]] == model.classes_.tolist()
+    has_text_labels = names_of(served.signature).has_text_labels
+    frame = frames.answers([frames.of_answers(answers)], NUMBERS.index, has_text_labels=has_text_labels)
+    assert frame["class"].tolist() == model.predict(NUMBERS).tolist()
+
+
+def test_tensors_mean_the_same_as_when_labels_lost_their_spaces():
+    before, now = (
+        read_meaning(push(tree.DecisionTreeClassifier().fit(NUMBERS, np.array(labels)[GRADE])).signature)
+        for labels in (["a", "b", "c"], [" a", " b", " c"])
+    )
+    assert not now.find_change(before.fingerprint())
+
+
+def test_the_type_str_keeps_the_spaces_of_a_category():
+    rows = ROWS.assign(city=np.array(["Rome", "Rome ", "cafe\u0301"])[GRADE])
+    model = encode(linear_model.Ridge()).fit(rows, AMOUNT)
+    served = push(model, rows=rows, answers=model.predict(rows), types="city=str")
+    check_answers(served.ask(rows), ask_library(model, rows))
+
+
+def test_a_category_with_a_windows_line_end_is_found_in_csv():
+    rows = ROWS.assign(city=np.array(["Rome", "Oslo\r\nNorth", "Bern\0"], object)[GRADE])
+    model = encode(linear_model.Ridge()).fit(rows, AMOUNT)
+    check_answers(push(model, rows=rows).ask(rows.to_csv(index=False).encode()), ask_library(model, rows))
+
+
+TIMES = pd.Series(pd.date_range("2025-03-29", periods=4, tz="Europe/Berlin"))
+MIXED = ROWS[:4].assign(
+    at=TIMES,
+    day=TIMES.dt.tz_localize(None),
+    wait=TIMES.diff(),
+    month=TIMES.dt.tz_localize(None).dt.to_period("M"),
+    size=pd.Categorical(["S", None, "L", "S"], ["S", "M", "L"], ordered=True),
+    count=pd.array([1, None, 2**60 + 1, 4], "Int64"),
+    name=pd.array(["01", None, "", "x"], "string"),
+    anything=[pd.NA, pd.NaT, None, (1, "a")],
+)
+
+
+@pytest.mark.parametrize(
+    "kept",
+    [
+        NUMBERS.median(),
+        ROWS.columns,
+        MIXED,
+        MIXED.set_axis([1, 1, 2, 2]),
+        MIXED[:0],
+        MIXED.dtypes,
+        MIXED.iloc[1],
+        ROWS.groupby(["city", "visits"]).agg({"age": ["min", "mean"]}),
+        ROWS.groupby(pd.cut(ROWS.age, 3), observed=False).visits.mean(),
+        pd.crosstab(ROWS.city, ROWS.visits > 0),
+    ],
+)
+def test_a_step_may_keep_pandas_objects(kept, tmp_path):
+    model = linear_model.Ridge().fit(NUMBERS, AMOUNT)
+    model.kept_ = {"nested": [kept]}
+    options = {"runtime": "library"}
+    path, _ = save_fitted(model, tmp_path, options)
+    (loaded,) = load("skops", path.read_bytes(), options["trust"]).kept_["nested"]
+    assert model.kept_["nested"][0] is kept
+    assert type(loaded) is type(kept)
+    pd.testing.assert_frame_equal(pd.DataFrame(loaded), pd.DataFrame(kept), check_exact=True)
+    assert repr(loaded) == repr(kept)
