@@ -206,9 +206,12 @@ def report(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"rows": rows, "relayed": relayed, "reviews": reviews, "datasets": ledgers} | answer)
     elif args.relays_csv:
-        print(csv_text(_RELAYED_COLUMNS, map(_relayed_cells, relayed), "\r\n"), end="")
-    elif args.csv:
-        print(csv_text(columns, plain, "\r\n"), end="")
+        print(
+            csv_text(_RELAYED_COLUMNS, map(_relayed_cells, relayed), "\r\n", is_for_spreadsheet=args.spreadsheet),
+            end="",
+        )
+    elif args.csv or args.spreadsheet:
+        print(csv_text(columns, plain, "\r\n", is_for_spreadsheet=args.spreadsheet), end="")
     else:
         shown = [(*row[:5], size(row[5]), row[6], size(row[7]), row[8]) for row in plain]
         what = f"Nothing with {args.jurisdiction} in its label" if args.jurisdiction else "Nothing"

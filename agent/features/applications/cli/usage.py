@@ -22,17 +22,17 @@ def show_usage(args: argparse.Namespace) -> int:
     if args.json:
         print_json(report)
         return int(not report.is_complete)
-    if args.csv:
+    if args.csv or args.spreadsheet:
         columns = (*report.by, *COLUMNS)
         lines = ([*map(_spell_cell, _select(row, columns))] for row in report.rows)
-        print(csv_text(columns, lines, "\r\n"), end="")
+        print(csv_text(columns, lines, "\r\n", is_for_spreadsheet=args.spreadsheet), end="")
     else:
         _print_tables(report)
     notes = [*(f"INCOMPLETE: {gap}" for gap in list_gaps(report)), *list_notes(report)]
     if not report.rows:
         notes += _suggest_names(client, report)
     for note in notes:
-        print(clean(note), file=sys.stderr if args.csv else sys.stdout)
+        print(clean(note), file=sys.stderr if args.csv or args.spreadsheet else sys.stdout)
     return int(not report.is_complete)
 
 

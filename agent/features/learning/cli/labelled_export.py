@@ -49,7 +49,7 @@ def _list_formats(task: str, samples: Sequence[ListedSample]) -> Sequence[str]:
         return ("coco", "yolo")
     if any(sample.file for sample in samples):
         return ("folders",)
-    return ("csv", "jsonl")
+    return ("csv", "jsonl", "spreadsheet")
 
 
 def _format_labels(dataset: SamplePage, samples: Sequence[ListedSample], chosen: str) -> dict[str, str]:
@@ -63,7 +63,7 @@ def _format_labels(dataset: SamplePage, samples: Sequence[ListedSample], chosen:
     rows = [_make_row(sample, dataset.label_column) for sample in samples]
     if chosen == "jsonl":
         return {"labelled.jsonl": "".join(json.dumps(row) + "\n" for row in rows)}
-    return {f"labelled.{chosen}": _format_csv(rows)}
+    return {"labelled.csv": _format_csv(rows, is_for_spreadsheet=chosen == "spreadsheet")}
 
 
 def _require_listed(listed: Sequence[str], samples: Sequence[ListedSample]) -> None:
@@ -108,13 +108,13 @@ def _make_row(sample: ListedSample, label_column: str) -> Json:
     return row
 
 
-def _format_csv(rows: Sequence[Json]) -> str:
+def _format_csv(rows: Sequence[Json], *, is_for_spreadsheet: bool) -> str:
     columns = list(dict.fromkeys(chain.from_iterable(rows)))
     lines = []
     for row in rows:
         cells = [_flatten_cell(row.get(column)) for column in columns]
         lines.append(cells)
-    text = csv_text(columns, lines, "\r\n")
+    text = csv_text(columns, lines, "\r\n", is_for_spreadsheet=is_for_spreadsheet)
     own_apostrophes = sum(str(cell).count("'") for cell in chain(columns, *lines))
     if text.count("'") > own_apostrophes:
         print("note: texts that look like formulas got an apostrophe; --format jsonl changes nothing", file=sys.stderr)

@@ -32,8 +32,16 @@ def show_counts(args: argparse.Namespace) -> int:
         print_json(FleetCounts(sites=sites, silent=silent, unanswered=found.list_unanswered()))
         return int(bool(silent))
     rows = [*count_rows(sites, silent)]
-    if args.csv:
-        print(csv_text(COLUMNS, ([row.get(key) for key in COLUMNS] for row in rows), "\r\n"), end="")
+    if args.csv or args.spreadsheet:
+        print(
+            csv_text(
+                COLUMNS,
+                ([row.get(key) for key in COLUMNS] for row in rows),
+                "\r\n",
+                is_for_spreadsheet=args.spreadsheet,
+            ),
+            end="",
+        )
     else:
         print_table(
             ("site", "stream", "source", "line or zone", args.by, "in", "out", "occupancy", "mean stay", "blind"),
@@ -42,7 +50,7 @@ def show_counts(args: argparse.Namespace) -> int:
         )
     notes = [(site.site, note) for site in sites for note in site.notes]
     for name, note in (*notes, *silent.items()):
-        print(format_site_note(name, note), file=sys.stderr if args.csv else sys.stdout)
+        print(format_site_note(name, note), file=sys.stderr if args.csv or args.spreadsheet else sys.stdout)
     return int(bool(silent))
 
 

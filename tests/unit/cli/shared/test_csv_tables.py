@@ -6,6 +6,7 @@ import io
 import pytest
 
 from agent.cli.shared.csv_tables import csv_text
+from agent.cli.shared.spreadsheet_rows import plain_cell
 
 
 @pytest.mark.parametrize("delimiter", [",", ";", "\t"])
@@ -21,3 +22,11 @@ def test_no_cell_begins_a_formula_whatever_the_delimiter(text, delimiter) -> Non
 def test_numbers_and_plain_text_are_unchanged() -> None:
     assert csv_text(["top-5", "f1@10"], [(-1.5, "-"), (None, "a,b")]) == ('top-5,f1@10\n-1.5,-\n,"a,b"\n')
     assert csv_text(["label"], [("-1",), ("-0.5",)]) == "label\n-1\n-0.5\n"
+
+
+@pytest.mark.parametrize("identifier", ["0042", "038.9", "+4930123", "12e3", "12345678901234567"])
+def test_an_identifier_stays_a_text(identifier) -> None:
+    written = csv_text(["id", "count"], [(identifier, 42)])
+    assert [*csv.reader(written.splitlines()[1:], quoting=csv.QUOTE_NONNUMERIC)] == [[identifier, 42]]
+    _, (cell, count) = csv.reader(csv_text(["id", "count"], [(identifier, 42)], is_for_spreadsheet=True).splitlines())
+    assert (cell, count, plain_cell(cell)) == (f'="{identifier}"', "42", identifier)

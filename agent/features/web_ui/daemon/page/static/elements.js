@@ -311,6 +311,8 @@ function compare(a, b) {
 /** Has the browser save a table. */
 export function saveCsv(file, titles, lines) {
   const quote = (value) => {
+    const isIdentifier = typeof value === "string" && /^(0\d+(\.\d+)?|\+\d+|\d{12,}|\d+e\d+)$/i.test(value);
+    if (isIdentifier) return `"=""${value}"""`; // a spreadsheet would turn 0042 into 42
     const text = String(value).replace(/(^|[;\t\r\n])(?=[\s"]*[=+\-@\uff1d\uff0b\uff0d\uff20])/g, "$1'"); // a spreadsheet would run it as a formula
     return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
   };
