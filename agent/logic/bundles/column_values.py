@@ -187,7 +187,7 @@ def _restore_number(number: float, cell: str) -> float | None:
         return None
     if abs(number) >= EXACT_MAX:
         with suppress(ValueError):
-            return int(cell)
+            return int(cell.strip().removesuffix(".0"))
     return number
 
 

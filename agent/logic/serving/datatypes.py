@@ -21,6 +21,8 @@ ARRAY_CODES: Final = {
     "BOOL": "B",
 }
 """The type codes of Python's ``array``."""
+BFLOAT16_OVERFLOW: Final = 2.0**128 - 2.0**119
+"""The least FP32 number that BF16 rounds to infinity."""
 
 
 class Datatype(Struct):

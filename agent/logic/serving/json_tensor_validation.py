@@ -5,6 +5,7 @@ fractions are not cut off. The notation of a number does not matter: ``3``, ``3.
 floats, ``null`` is NaN, because that is how JavaScript and pandas write it.
 """
 
+import re
 from collections.abc import Callable
 from decimal import Decimal
 from itertools import chain
@@ -33,6 +34,9 @@ _JSON_NAMES = {
 }
 _EXACT_BELOW = 2**53
 """Above this a float may differ from the number in the text."""
+_LONG_FLOAT = re.compile(rb"(?<![\d.])-?\d(?:\d{15,19}\.\d{1,99}|[\d.]{0,99}[eE]\+?\d{1,2})(?![\d.eE])")
+"""A number with a point or an exponent that may be above ``_EXACT_BELOW``."""
+_DIGITS_AS_ZEROS = bytes.maketrans(b"123456789", b"000000000")
 
 
 def flat_values(
@@ -73,6 +77,24 @@ def flat_values(
         if not (datatype.low <= min(values) and max(values) <= datatype.high):
             raise _out_of_range(name, datatype)
     return values
+
+
+def check_long_integers(written: bytes, sent: bytes, name: str) -> None:
+    """Refuse an integer tensor that has lost digits between the JSON that was ``sent`` and the one that is ``written``.
+
+    A parser reads ``9007199254740993.0`` as a float, which has no room for the last digit.
+    """
+    has_long_fraction = b"." in written and b"0" * 16 + b"." in written.translate(_DIGITS_AS_ZEROS)
+    if not has_long_fraction and b"e" not in written:
+        return
+    suspects = {number for number in map(float, _LONG_FLOAT.findall(written)) if _may_be_rounded(number)}
+    for text in _LONG_FLOAT.findall(sent) if suspects else ():
+        if float(text) in suspects and Decimal(text.decode()) != Decimal(repr(float(text))):
+            raise UsageError(
+                f"value {text.decode()} of input {name!r} would lose digits",
+                why="a number with a point or an exponent is read as a float",
+                mend="write it as an integer",
+            )
 
 
 def _may_be_rounded(value: Any) -> bool:

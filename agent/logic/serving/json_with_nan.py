@@ -62,10 +62,14 @@ def read_exactly(text: bytes | memoryview) -> Any:
 
 def write_json(content: Any, *, like: bytes | memoryview) -> bytes:
     """Write values that were read from the text ``like``; orjson alone turns NaN and infinity into null."""
-    text = bytes(like)
-    if b"NaN" in text or b"Inf" in text:
+    if has_named_numbers(bytes(like)):
         return json.dumps(content, separators=(",", ":")).encode()
     return orjson.dumps(content)
+
+
+def has_named_numbers(text: bytes) -> bool:
+    """Whether a text may have NaN or infinity."""
+    return b"NaN" in text or b"Inf" in text
 
 
 def _well_formed(text: bytes) -> bytes:

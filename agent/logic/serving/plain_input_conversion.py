@@ -16,19 +16,22 @@ from array import array
 from base64 import b64decode
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Any
 
 import orjson
 
 from agent.foundation.errors import UsageError
 from agent.foundation.frozen_struct import Struct
+from agent.logic.bundles.cell_values import EXACT_MAX
 from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.datatypes import BFLOAT16_OVERFLOW
 from agent.logic.serving.error_responses import TooLarge
 from agent.logic.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
 from agent.logic.serving.input_file_type_detection import WAV, describe, may_be_image, recognize, text_of
 from agent.logic.serving.json_size_limits import bytes_outside_strings, check_tensor_json_size
-from agent.logic.serving.json_tensor_validation import flat_values
-from agent.logic.serving.json_with_nan import read_json, write_json
+from agent.logic.serving.json_tensor_validation import check_long_integers, flat_values
+from agent.logic.serving.json_with_nan import has_named_numbers, read_json, write_json
 from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
 from agent.logic.serving.python_function_signature import Kind, at_index, kinds_of, list_length
 
@@ -101,7 +104,7 @@ def infer_request(
     inputs = _inputs(signature, allows_lists=True)
     read = _read(body, content_type, inputs, ignored)
     given = {name: values for name, values in read.items() if name in inputs or column_name(name) not in ignored}
-    return _request(given, inputs, signature, like=body)
+    return _request(given, inputs, signature, body)
 
 
 def form_request(fields: Sequence[FormField], signature: Signature) -> tuple[bytes, int]:
@@ -124,7 +127,7 @@ def _inputs(signature: Signature, *, allows_lists: bool) -> dict[str, _Input]:
 
 
 def _request(
-    given: Mapping[str, list[_Given]], inputs: Mapping[str, _Input], signature: Signature, *, like: bytes = b""
+    given: Mapping[str, list[_Given]], inputs: Mapping[str, _Input], signature: Signature, body: bytes = b""
 ) -> tuple[bytes, int]:
     kinds = kinds_of(signature)
     taken = f"{signature.name} takes {', '.join(inputs) or 'nothing'}"
@@ -134,15 +137,16 @@ def _request(
     for spec in inputs.values():
         if spec.name not in given and not spec.is_optional:
             raise spec.wrong("nothing", taken)
-    tensors = {name: _converted(inputs[name], values) for name, values in given.items()}
+    named = b"NaN" if has_named_numbers(body) else b""  # so that the body is searched once
+    tensors = {name: _converted(inputs[name], values, like=named) for name, values in given.items()}
     header = {
-        "inputs": [_describe(inputs[name].spec, tensor) for name, tensor in tensors.items()],
+        "inputs": [_describe(inputs[name].spec, tensor, body, like=named) for name, tensor in tensors.items()],
         "outputs": [
             {"name": spec.name, "parameters": {"binary_data": is_binary(spec, kinds.outputs[spec.name])}}
             for spec in signature.outputs
         ],
     }
-    text = _json_of(header, like=like)
+    text = orjson.dumps(header)
     contents = (part for tensor in tensors.values() for part in tensor.content or ())
     return b"".join((text, *contents)), len(text)
 
@@ -152,10 +156,13 @@ def is_binary(spec: TensorSpec, kind: Kind) -> bool:
     return kind != "tensor" or not spec.datatype.has_json_form
 
 
-def _describe(spec: TensorSpec, tensor: _Tensor) -> dict[str, Any]:
+def _describe(spec: TensorSpec, tensor: _Tensor, body: bytes, *, like: bytes) -> dict[str, Any]:
     entry = {"name": spec.name, "datatype": spec.datatype.name, "shape": tensor.shape}
     if tensor.content is None:
-        return entry | {"data": tensor.data}
+        written = _json_of(tensor.data, like)
+        if spec.datatype.high > EXACT_MAX:
+            check_long_integers(written, body, spec.name)
+        return entry | {"data": orjson.Fragment(written)}
     return entry | {"parameters": {"binary_data_size": sum(map(len, tensor.content))}}
 
 
@@ -319,12 +326,12 @@ def _json_of(value: Any, like: bytes = b"") -> bytes:
 
 
 # --- values ----------------------------------------------------------------------------------------
-def _converted(one: _Input, given: list[_Given]) -> _Tensor:
+def _converted(one: _Input, given: list[_Given], *, like: bytes) -> _Tensor:
     """Return the tensor for the values of one input."""
     if one.kind == "tensor":
         return _tensor(one, given)
     if one.kind == "json":
-        values = [_json_text(one, value) for value in given]
+        values = [_json_text(one, value, like=like) for value in given]
         return _element(values[0] if len(values) == 1 else b"[%b]" % b",".join(values))
     if one.takes_list and len(given) > 1:
         return _list(one, given)
@@ -352,10 +359,12 @@ def _element(content: bytes) -> _Tensor:
     return _Tensor((1,), content=(_LENGTH.pack(len(content)), content))
 
 
-def _json_text(one: _Input, given: _Given) -> bytes:
+def _json_text(one: _Input, given: _Given, *, like: bytes) -> bytes:
     """Return a value as JSON; a field that is not JSON is a text. The model finds out whether a long field is JSON."""
     if isinstance(given, _Json):
-        return _json_of(given.value)
+        written = _json_of(given.value)  # NaN becomes null, a missing value; infinity is not missing
+        has_lost_infinity = like and b"null" in written and _has_infinity(given.value)
+        return _json_of(given.value, like) if has_lost_infinity else written
     if is_too_much_json(given):
         return given
     if (text := text_of(given)) is None:
@@ -365,6 +374,12 @@ def _json_text(one: _Input, given: _Given) -> bytes:
     except ValueError:
         return orjson.dumps(text)
     return given
+
+
+def _has_infinity(value: Any) -> bool:
+    if isinstance(value, list | dict):
+        return any(map(_has_infinity, value.values() if isinstance(value, dict) else value))
+    return value in (inf, -inf)
 
 
 def _file(one: _Input, given: _Given) -> bytes:
@@ -485,10 +500,16 @@ def _nested(spec: TensorSpec, data: Any) -> _Tensor:
 def _half_floats(values: list[Any], spec: TensorSpec) -> bytes:
     """Return the bytes of a FP16 or BF16 tensor."""
     try:
-        if spec.datatype.name == "FP16":
-            return struct.pack(f"<{len(values)}e", *values)
-        bits = array("I", array("f", values).tobytes())
-    except OverflowError:
+        return struct.pack(f"<{len(values)}e", *values) if spec.datatype.name == "FP16" else _bfloat16(values)
+    except (OverflowError, struct.error):
         raise UsageError(f"value of input {spec.name!r} is out of range", why=f"it is {spec.datatype.name}") from None
-    # BF16 is the upper half of FP32, rounded to the nearest, and to even in the middle
-    return array("H", (word + 0x7FFF + (word >> 16 & 1) >> 16 for word in bits)).tobytes()
+
+
+def _bfloat16(values: list[Any]) -> bytes:
+    """BF16 is the upper half of FP32, rounded to the nearest, and to even in the middle."""
+    floats = struct.pack(f"<{len(values)}f", *values)
+    highest_bytes = floats[3::4]
+    may_overflow = 0x7F in highest_bytes or 0xFF in highest_bytes  # noqa: PLR2004 - the largest exponents
+    if may_overflow and any(BFLOAT16_OVERFLOW <= abs(number) < inf for number in array("f", floats)):
+        raise OverflowError("a number would be rounded to infinity")
+    return array("H", (word + 0x7FFF + (word >> 16 & 1) >> 16 for word in array("I", floats))).tobytes()

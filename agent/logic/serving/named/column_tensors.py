@@ -97,6 +97,8 @@ def _read_binary(content: memoryview, datatype: str, count: int) -> Sequence[Any
     if len(content) != size:
         raise ValueError(f"its shape takes {size} bytes, given {len(content)}")
     if datatype == "BOOL":
+        if bytes(content).translate(None, b"\0\1"):
+            raise ValueError("a value is neither 0 nor 1 (BOOL)")
         return [*map(bool, content)]
     if datatype in _CODES:
         return array(_CODES[datatype], bytes(content))

@@ -12,6 +12,7 @@ from math import isnan
 from operator import itemgetter
 from typing import Any, TypeAlias
 
+from agent.foundation.errors import UsageError
 from agent.logic.serving.named.model_names import ModelNames, Term
 from agent.logic.serving.named.text_steps import prepared_text
 
@@ -90,7 +91,7 @@ def pack_numbers(names: ModelNames, input_name: str, columns: Columns, code: str
     """Return an input tensor whose elements have this type code of ``array``.
 
     Raises:
-        OverflowError, ValueError: a value does not fit an integer type.
+        UsageError: a value does not fit the type.
     """
     if code == "d" and type(columns) is Matrix and columns.names == names.unchanged_inputs.get(input_name):
         return columns.numbers.tobytes()
@@ -100,12 +101,18 @@ def pack_numbers(names: ModelNames, input_name: str, columns: Columns, code: str
     tensor: array[Any] = array(code, [0]) * (count * width)
     for place, term in enumerate(terms):
         values = _compute_term(term, columns, count)
-        if code == "d":
-            tensor[place::width] = to_doubles(values)
-        elif code == "f":
-            tensor[place::width] = array(code, values)
-        else:
-            tensor[place::width] = array(code, map(round, values))
+        try:
+            if code == "d":
+                tensor[place::width] = to_doubles(values)
+            elif code == "f":  # array's own conversion would turn a large number into infinity
+                tensor[place::width] = array(code, struct.pack(f"<{count}f", *values))
+            else:
+                tensor[place::width] = array(code, map(round, values))
+        except (OverflowError, ValueError, struct.error):
+            raise UsageError(
+                "a value is out of range for the model's input",
+                why=f"column {term.column!r} does not fit the datatype of input {input_name!r}",
+            ) from None
     return tensor.tobytes()
 
 

@@ -314,7 +314,9 @@ def _number(column: Column, value: Any) -> float | None:
         return None
     if column.type == NUMBER:
         return float(value)
-    return int(value) if value == int(value) and -(2**63) <= value < 2**63 else None
+    # JSON's integers just below the range arrive as the float that equals its lower end.
+    fits = abs(value) < 2**63 or (isinstance(value, int) and value == -(2**63))
+    return int(value) if fits and value == int(value) else None
 
 
 def _days(column: Column, value: Any) -> float | None:

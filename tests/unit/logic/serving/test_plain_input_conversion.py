@@ -14,7 +14,9 @@ from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.error_responses import TooLarge
 from agent.logic.serving.model_signature import PYTHON, Signature, TensorSpec
 from agent.logic.serving.plain_input_conversion import JSON_BYTES_MAX, infer_request
+from agent.logic.serving.python_function_signature import read_signature
 from agent.logic.serving.request import parse_request
+from agent.workers.runtime.tensors import array_of
 
 JPEG = b"\xff\xd8\xff\xe0 not much of an image"
 FORM = "application/x-www-form-urlencoded"
@@ -241,3 +243,42 @@ def test_values_are_read_as_javascript_writes_them():
     url_safe = base64.urlsafe_b64encode(JPEG).decode().rstrip("=")
     for image in ({"type": "Buffer", "data": [*JPEG]}, dict(enumerate(JPEG)), url_safe):
         assert converted(code(image="image"), json.dumps({"image": image})) == {"image": ([1], [JPEG])}
+
+
+def sent_to_model(datatype: str, number: str) -> list[Any]:
+    signature = onnx(x=(datatype, (-1,)))
+    body, json_bytes = infer_request(f"[{number}]".encode(), "application/json", signature)
+    return array_of(parse_request(body, json_bytes, signature).inputs[0], memoryview(body)).tolist()
+
+
+@pytest.mark.parametrize(
+    ("datatype", "number"),
+    [
+        ("FP16", "70000"),
+        ("FP16", "-7e4"),
+        ("BF16", "3.4e38"),
+        ("BF16", "-1e39"),
+        ("BF16", f"NaN, {10**39}"),
+        ("FP32", "1e39"),
+        ("INT64", "9007199254740993.0"),
+        ("INT64", "1.0000000000000001e16"),
+        ("UINT64", "9007199254740992.5"),
+        *((name, str(kind.high + 1)) for name, kind in DATATYPES.items() if kind.kind == "integer"),
+        *((name, str(kind.low - 1)) for name, kind in DATATYPES.items() if kind.kind == "integer"),
+    ],
+)
+def test_a_number_that_does_not_fit_is_the_clients_error(datatype: str, number: str) -> None:
+    with pytest.raises(UsageError, match="input 'x'"):
+        sent_to_model(datatype, number)
+
+
+def test_numbers_at_the_limits_arrive() -> None:
+    assert sent_to_model("INT64", f"1e18, 3.0, {2**63 - 1}") == [10**18, 3, 2**63 - 1]
+    assert sent_to_model("BF16", "3.39e38, -Infinity") == [0x7F7F, 0xFF80]
+
+
+def test_infinity_reaches_the_code_of_a_model() -> None:
+    def answer(limits: list[float]) -> None: ...
+
+    signature = read_signature(answer, "m", "1").signature
+    assert infer_request(b"[-Infinity]", "application/json", signature)[0].endswith(b"[-Infinity]")

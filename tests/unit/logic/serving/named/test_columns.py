@@ -80,3 +80,17 @@ def test_answers_are_written_with_any_name_of_a_class(second):
         {"class": "no", "probabilities": {"no": 0.5, second: 0.5}},
         {"class": second, "probabilities": {"no": 0.3333333, second: 0.6666667}},
     ]
+
+
+@pytest.mark.parametrize(("code", "cell"), [("f", 1e38), ("b", 100)])
+def test_a_scaled_cell_that_does_not_fit_the_input_is_refused(code, cell):
+    with pytest.raises(UsageError, match="column 'a' does not fit"):
+        pack_numbers(ModelNames(terms={"x": (Term("a", 10),)}), "x", {"a": [cell]}, code)
+
+
+def test_long_integers_are_exact_or_refused():
+    reader = RowReader(ModelNames(COLUMNS[2:3]))
+    assert reader.read({"c": b"9007199254740993.0"}) == {"c": 2**53 + 1}
+    assert reader.read({"c": -(2**63)}) == {"c": -(2**63)}
+    with pytest.raises(UsageError, match="expected a whole number"):
+        reader.read({"c": orjson.loads(str(-(2**63) - 1))})
