@@ -20,10 +20,10 @@ from agent.client.model_calls import ModelCalls
 from agent.client.nearest.failover import Failover
 from agent.client.nearest.trusted_hosts import TrustedHosts
 from agent.client.progress import Progress, warn
-from agent.client.values import is_a
 from agent.drivers.system.extras import require
 from agent.drivers.system.feature_registry import require_feature
 from agent.foundation.errors import Unreachable, UsageError
+from agent.foundation.loaded_classes import is_a
 from agent.wire.answers.jobs import MeasuredRound
 
 if TYPE_CHECKING:

@@ -8,7 +8,8 @@ from importlib import import_module
 from typing import Any, Final
 
 from agent.client.frames import pandas
-from agent.client.values import body_of, is_a
+from agent.client.values import body_of
+from agent.foundation.loaded_classes import is_a
 from agent.logic.serving.named.column_tensors import DATA_FRAME, read_outputs
 from agent.logic.serving.named.input_conversion import Message, most_rows
 from agent.logic.serving.named.model_names import ModelNames

@@ -21,8 +21,9 @@ from agent.client.column_batches import ask_ahead, batch_rows, read_frame, write
 from agent.client.nearest.exchange import Request
 from agent.client.nearest.failover import ID_HEADER, KEY_HEADER, RESIDENCY_HEADER, Failover
 from agent.client.progress import Progress, RowProgress, warn
-from agent.client.values import JSON, body_of, is_a, is_missing, key_text, request_id, row_of
+from agent.client.values import JSON, body_of, is_missing, key_text, request_id, row_of
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
+from agent.foundation.loaded_classes import is_a
 from agent.logic.bundles.cell_values import OTHERS
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.error_responses import TooLarge

@@ -17,14 +17,11 @@ from uuid import UUID
 
 from agent.cli.shared.text_files import unreadable
 from agent.foundation.errors import UsageError
+from agent.foundation.loaded_classes import is_a
+from agent.logic.bundles.cell_values import EXACT_MAX
 
 JSON = "application/json"
 PNG_MODES = ("1", "L", "LA", "P", "RGB", "RGBA", "I;16")
-
-
-def is_a(value: object, module: str, name: str) -> bool:
-    """Whether the value is of this class, which it can only be if the module is loaded."""
-    return isinstance(value, getattr(sys.modules.get(module), name, ()))
 
 
 def body_of(inputs: object) -> tuple[bytes, str]:
@@ -70,7 +67,7 @@ def _plain(value: Any) -> object:
     if is_row or isinstance(value, Mapping):
         return row_of(value)
     if isinstance(value, date) or is_a(value, "numpy", "datetime64"):
-        return str(value).replace(" ", "T")
+        return None if str(value) == "NaT" else str(value).replace(" ", "T")
     return _plain_numbers(value)
 
 
@@ -78,7 +75,10 @@ def _plain_numbers(value: Any) -> object:
     if is_a(value, "pandas", "Timedelta"):
         return str(value)
     if isinstance(value, Decimal):
-        return float(value)
+        is_long_integer = value.is_finite() and EXACT_MAX <= abs(value) < 2**64 and value == int(value)
+        return int(value) if is_long_integer else float(value)
+    if is_a(value, "numpy", "ndarray") and value.dtype.kind == "M":  # ``tolist`` would turn nanoseconds into integers
+        return [*value] if value.ndim else value[()]
     if hasattr(value, "toarray"):  # a sparse matrix
         value = value.toarray()
     if hasattr(value, "tolist"):

@@ -17,8 +17,9 @@ from agent.foundation.errors import UsageError
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.python_function_signature import CodeSignature
 from agent.logic.serving.request import InferRequest, InputTensor, WantedOutput
-from agent.workers.runtime.code_values import NotAsDeclared, in_json, read_value, write_tensor, write_value
+from agent.workers.runtime.code_values import in_json, read_value, write_tensor, write_value
 from agent.workers.runtime.exceptions import RunFailed
+from agent.workers.runtime.json_values import NotAsDeclared
 from agent.workers.runtime.tensors import Array, array_of, only_element
 from agent.workers.runtime.triton_classification import best_classes
 
@@ -119,7 +120,9 @@ class FunctionModel(ABC):
     def _output(self, found: Any, wanted: WantedOutput) -> Array:
         spec = wanted.spec
         if self._declared.is_typed_dict:
-            if not isinstance(found, Mapping) or spec.name not in found:
+            if not isinstance(found, Mapping):
+                raise NotAsDeclared(f"it lacks {spec.name!r}: expected a dict, given {type(found).__name__}")
+            if spec.name not in found:
                 raise NotAsDeclared(f"it lacks {spec.name!r}")
             found = found[spec.name]
         kind = self._declared.kinds.outputs[spec.name]

@@ -30,7 +30,8 @@ from agent.logic.serving.request import InputTensor
 from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
 from agent.workers.python_models.cancellation import CHECK_EVERY_S
 from agent.workers.python_models.language_call import LanguageCall, load_language_call
-from agent.workers.runtime.code_values import NotAsDeclared, numbers_of_bfloat16, read_value, write_tensor, write_value
+from agent.workers.runtime.code_values import numbers_of_bfloat16, read_value, write_tensor, write_value
+from agent.workers.runtime.json_values import NotAsDeclared
 from agent.workers.runtime.tensors import Array, array_of, binary_form, elements_of
 
 NAME_BYTES_MAX = 1024

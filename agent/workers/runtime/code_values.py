@@ -6,18 +6,24 @@ files are base64 text. Pillow is imported when a value needs it.
 
 import base64
 import io
+import sys
 import wave
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from numbers import Real
 from typing import Any, TypeAlias
 
 import numpy as np
-import orjson
 
 from agent.foundation.errors import UsageError
+from agent.foundation.loaded_classes import is_a
+from agent.logic.bundles.cell_values import EXACT_MAX
+from agent.logic.serving.datatypes import BFLOAT16_OVERFLOW, Datatype
 from agent.logic.serving.input_file_type_detection import IMAGE, recognize
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_signature import FREE, TensorSpec
 from agent.logic.serving.python_function_signature import Kind
+from agent.workers.runtime.json_values import NotAsDeclared, write_json_value
 from agent.workers.runtime.tensors import Array, numpy_type
 
 Content: TypeAlias = bytes | memoryview
@@ -77,10 +83,6 @@ def read_base64(text: str, name: str) -> bytes:
         ) from None
 
 
-class NotAsDeclared(TypeError):
-    """A value is not what the annotation says. The text has none of its content."""
-
-
 def write_value(kind: Kind, value: Any) -> bytes | str:
     """Return the element for a value that the code returns.
 
@@ -97,11 +99,7 @@ def write_value(kind: Kind, value: Any) -> bytes | str:
         case "text":
             return str(_expected(value, (str,), "str"))
         case _:
-            options = orjson.OPT_SERIALIZE_NUMPY | orjson.OPT_NON_STR_KEYS
-            try:
-                return orjson.dumps(value, _as_json, options).decode()
-            except orjson.JSONEncodeError as error:
-                raise NotAsDeclared(str(error)) from None
+            return write_json_value(value).decode()
 
 
 def write_tensor(value: Any, spec: TensorSpec) -> Array:
@@ -111,8 +109,8 @@ def write_tensor(value: Any, spec: TensorSpec) -> Array:
         NotAsDeclared: it is no such tensor.
     """
     try:
-        given = np.asarray(value)
-    except (TypeError, ValueError, RuntimeError):  # rows of several lengths, tensors of a GPU
+        given = value if type(value) is np.ndarray else _as_array(value, spec.datatype)
+    except (TypeError, ValueError, RuntimeError):  # such as rows of several lengths
         raise NotAsDeclared(f"expected an array, given {type(value).__name__}") from None
     if spec.shape in ((1,), (FREE,)) and not given.shape:
         given = given.reshape(1)
@@ -120,23 +118,59 @@ def write_tensor(value: Any, spec: TensorSpec) -> Array:
         want in (FREE, size) for want, size in zip(spec.shape, given.shape, strict=True)
     )
     if not fits and not spec.is_any_shape:
-        raise NotAsDeclared(f"expected shape {list(spec.shape)}, given {list(given.shape)}")
-    wanted = numpy_type(spec.datatype)
-    if spec.datatype.name == "BF16" and given.dtype.kind in "biuf":
-        return _bfloat16(given)
-    if given.dtype == wanted or spec.datatype.kind == "bytes":
+        raise NotAsDeclared(f"expected shape {list(spec.shape)}, given {list(given.shape)} in a {type(value).__name__}")
+    with suppress(ArithmeticError, ValueError):
+        return _cast(given, spec.datatype)
+    others = [type(item).__name__ for item in given.flat if not isinstance(item, Real)] if given.dtype == object else []
+    raise NotAsDeclared(
+        f"expected {spec.datatype.name}, given {others[0] if others else given.dtype} that does not fit"
+    )
+
+
+def _as_array(value: Any, datatype: Datatype) -> Array:
+    """Return an array with all that the value holds, which ``np.asarray`` alone does not ensure."""
+    if is_a(value, "torch", "Tensor"):
+        is_unknown_to_numpy = value.dtype == sys.modules["torch"].bfloat16
+        value = (value.float() if is_unknown_to_numpy else value).numpy(force=True)
+    elif hasattr(type(value), "toarray"):  # a sparse matrix
+        value = value.toarray()
+    elif is_a(value, "numpy.ma", "MaskedArray") and value.mask.any():
+        value = value.astype(float).filled(np.nan) if datatype.kind == "float" else value.tolist()
+    array = np.asarray(value)
+    if datatype.kind == "bytes" and array.dtype.kind in "SU":  # these types drop zero bytes at the end
+        objects = np.asarray(value, object)
+        return objects if all(isinstance(item, str | bytes) for item in objects.flat) else array
+    if datatype.kind == "integer" and array.dtype.kind == "f" and float(np.abs(array).max(initial=0)) >= EXACT_MAX:
+        # Long integers beside other types have been rounded.
+        return np.asarray(value.astype(object) if is_a(value, "pandas", "DataFrame") else value, object)
+    return array
+
+
+def _cast(given: Array, datatype: Datatype) -> Array:
+    """Raise ``ArithmeticError`` or ``ValueError`` if a value does not fit."""
+    wanted = numpy_type(datatype)
+    if datatype.kind == "bytes" or (given.dtype == wanted and datatype.name != "BF16"):
         return given.astype(wanted, copy=False)
-    if given.dtype.kind in "biuf":  # numbers
-        with np.errstate(invalid="ignore", over="ignore"):
-            array = given.astype(wanted)
-        if spec.datatype.kind == "float" or np.array_equal(array, given):
-            return array
-    raise NotAsDeclared(f"expected {spec.datatype.name}, given {given.dtype} that does not fit")
+    are_numbers = (
+        all(isinstance(item, Real) for item in given.flat) if given.dtype == object else given.dtype.kind in "biuf"
+    )
+    if not are_numbers:
+        raise ValueError("no numbers")
+    with np.errstate(over="raise", invalid="ignore" if datatype.kind == "float" else "raise"):
+        array = _bfloat16(given) if datatype.name == "BF16" else given.astype(wanted)
+    if datatype.kind != "float" and not np.array_equal(array, given):
+        raise ValueError("a number has changed")
+    return array
 
 
 def _bfloat16(numbers: Array) -> Array:
     """Return numbers as the bits of BF16: the upper half of FP32, rounded to the nearest, and to even in the middle."""
-    bits = numbers.astype("<f4").view("<u4")
+    floats = numbers.astype("<f4")
+    if not np.abs(floats).max(initial=0) < BFLOAT16_OVERFLOW:
+        if (np.abs(floats[np.isfinite(floats)]) >= BFLOAT16_OVERFLOW).any():
+            raise OverflowError("a number would be rounded to infinity")
+        floats[np.isnan(floats)] = np.nan  # rounding would turn a NaN with other bits into a number
+    bits = floats.view("<u4")
     found: Array = (bits + 0x7FFF + (bits >> 16 & 1) >> 16).astype("<u2")
     return found
 
@@ -249,13 +283,3 @@ def _wav(sound: Any) -> bytes:
         sound.rewind()
         written.writeframes(sound.readframes(sound.getnframes()))
     return out.getvalue()
-
-
-def _as_json(value: Any) -> Any:
-    """Return what orjson can write instead of a value that it does not know."""
-    convert: Callable[[], Any] | None = getattr(value, "tolist", None)  # numpy, PyTorch
-    if convert is not None:
-        return convert()
-    if isinstance(value, Iterable):
-        return list(value)
-    raise TypeError(f"{type(value).__name__} is not JSON")

@@ -2,6 +2,7 @@
 
 import io
 import json
+from decimal import Decimal
 
 import numpy as np
 import pandas as pd
@@ -37,3 +38,9 @@ def test_an_id_that_a_site_would_replace_is_refused(value):
 
 def test_a_number_names_the_same_person_in_any_type():
     assert {*map(key_text, (17, 17.0, np.int32(17), np.float32(17), "17"))} == {"17"}
+
+
+def test_long_decimals_and_arrays_of_times_keep_their_values():
+    assert json.loads(body_of([Decimal(2**60 + 1)])[0]) == [2**60 + 1]
+    times = np.array(["2026-01-02", "NaT"], "M8[ns]")
+    assert json.loads(body_of(times)[0]) == ["2026-01-02T00:00:00.000000000", None]

@@ -11,7 +11,8 @@ from PIL import Image, ImageOps
 from agent.foundation.errors import UsageError
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import TensorSpec
-from agent.workers.runtime.code_values import NotAsDeclared, in_json, read_base64, read_value, write_tensor, write_value
+from agent.workers.runtime.code_values import in_json, read_base64, read_value, write_tensor, write_value
+from agent.workers.runtime.json_values import NotAsDeclared
 from tests.unit.workers.phone_photo import HEIC
 
 
