@@ -6,6 +6,7 @@ The gateway has no numpy, so loops over cells are left to ``struct``, ``array``,
 import struct
 from array import array
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from itertools import chain, starmap
 from math import isnan
@@ -98,6 +99,9 @@ def pack_numbers(names: ModelNames, input_name: str, columns: Columns, code: str
     terms = names.terms[input_name]
     count = count_rows(columns)
     width = len(terms)
+    if code == "f" and count == 1:  # the usual request needs only one conversion
+        with suppress(OverflowError, struct.error):  # the loop below names the column
+            return struct.pack(f"<{width}f", *[_compute_term(term, columns, 1)[0] for term in terms])
     tensor: array[Any] = array(code, [0]) * (count * width)
     for place, term in enumerate(terms):
         values = _compute_term(term, columns, count)
