@@ -26,12 +26,15 @@ def make_wheel(
     tag: str = "py3-none-any",
     files: Mapping[str | ZipInfo, str | bytes] | None = None,
     requires: str = "",
+    *,
+    python: str = "",
 ) -> Path:
     """Write ``NAME-VERSION-TAG.whl``; without ``files``, it has a package with an ``ANSWER``."""
     folder.mkdir(exist_ok=True)
     path = folder / f"{name}-{version}-{tag}.whl"
     metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
     metadata += f"Requires-Dist: {requires}\n" if requires else ""
+    metadata += f"Requires-Python: {python}\n" if python else ""
     with ZipFile(path, "w") as archive:
         for file, content in (files or {f"{name}/__init__.py": "ANSWER = 42\n"}).items():
             archive.writestr(file, content)

@@ -1,6 +1,7 @@
 """Finds the wheels that a job or model brings, so that sites need not have its packages.
 
 Each package gets the version that is installed here, with which the code was tried; what is missing here, pip resolves.
+It also picks another version if the installed one has wheels only for other Pythons or machines than the sites'.
 The packages of Atoll's own environment are at every site, so they are sent only if the code needs a certain version.
 Those that the code's process itself works with (``FIXED``) are never sent, and pip may not change their versions.
 pip then fetches the wheels, from the index that its own settings name. Nothing is built, here or at a site.
@@ -15,6 +16,7 @@ import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from email.message import Message
 from email.parser import BytesHeaderParser, HeaderParser
 from hashlib import file_digest
 from importlib.metadata import distributions
@@ -22,9 +24,11 @@ from pathlib import Path
 from shutil import copyfileobj, rmtree
 from tempfile import mkdtemp
 from typing import BinaryIO
+from urllib.parse import unquote
 from zipfile import ZipFile
 
 from packaging.requirements import InvalidRequirement, Requirement
+from packaging.specifiers import InvalidSpecifier, SpecifierSet
 from packaging.utils import canonicalize_name, parse_sdist_filename, parse_wheel_filename
 from packaging.version import Version
 
@@ -87,6 +91,18 @@ class _Found:
     """Those of them whose package is not known in any version."""
     capped: set[str] = field(default_factory=set)
     """Packages of which a requirement rules out later versions."""
+
+
+class _OnlyOtherWheels(UsageError):
+    """The index has wheels of a package's version, but none that the target can load."""
+
+    def __init__(self, wanted: str, target: WheelTarget) -> None:
+        self.package = canonicalize_name(Requirement(wanted).name)
+        super().__init__(
+            f"there is no wheel of {wanted.replace('===', ' ')} for {target.name}",
+            why="the index has it only for other Pythons or kinds of machine",
+            mend=f"allow a version that has such a wheel; or {BRING}",
+        )
 
 
 def wheels_folder(spec: JobSpec, job_file: Path) -> Path | None:
@@ -193,24 +209,64 @@ def _fetched(
     scratch: Path,
     target: WheelTarget,
 ) -> Sequence[Path]:
-    """Have pip fetch the packages and their dependencies."""
-    fixed = _fixed(ours)
-    known, found = installed, _dependencies(needs, installed, fixed, target)
-    asked = list(needs)
-    for _ in range(RESOLUTIONS_MAX if target.markers else 1):
-        if found.lacking:
-            known = {**installed, **_resolved(asked, fixed, scratch, target)}
-            found = _dependencies(needs, known, fixed, target)
-            asked += found.unknown
-    versions = {name: Version(known[name].version) for name in found.names}
-    same = {name for name in found.names & ours.keys() if known[name].version == ours[name].version}
-    files = _with_public_builds({(name, versions[name]) for name in found.names - same}, scratch, target)
+    """Have pip fetch the packages and their dependencies, in other versions where the target cannot load ours."""
+    unusable: dict[str, str] = {}
+    obstacle: _OnlyOtherWheels | None = None
+    while True:
+        try:
+            known, found = _chosen(needs, installed, unusable, _fixed(ours), scratch, target)
+        except UsageError as error:
+            raise obstacle or error from None  # the first says why the installed version will not do
+        versions = {name: Version(known[name].version) for name in found.names}
+        same = {name for name in found.names & ours.keys() if known[name].version == ours[name].version}
+        try:
+            files = _with_public_builds({(name, versions[name]) for name in found.names - same}, scratch, target)
+            break
+        except _OnlyOtherWheels as error:
+            # No other failure leads to another version: the index may have a stranger's package of a private name.
+            if not target.markers or error.package in unusable or error.package not in installed:
+                raise
+            obstacle, unusable[error.package] = error, installed[error.package].version
+    if unusable:
+        _report_other_versions(versions, installed, unusable, target)
     # Installing the code's packages here may have downgraded some of Atoll's, of which sites have later versions.
     spare: Sequence[Path] = ()
     with suppress(UsageError):  # sites then use their own
         spare = _downloaded({(name, versions[name]) for name in same & found.capped}, scratch, target)
     # A precaution must not tie the code to this kind of machine.
     return [*files, *(file for file in spare if _is_portable(file) or not all(map(_is_portable, files)))]
+
+
+def _chosen(
+    needs: Sequence[str],
+    installed: Mapping[str, _Package],
+    unusable: Mapping[str, str],
+    fixed: Mapping[str, _Package],
+    scratch: Path,
+    target: WheelTarget,
+) -> tuple[Mapping[str, _Package], _Found]:
+    """Choose a version of each package, but none of those in ``unusable``, and follow the needs through them."""
+    usable = {name: package for name, package in installed.items() if name not in unusable}
+    known, found = usable, _dependencies(needs, usable, fixed, target)
+    asked = list(needs)
+    for _ in range(RESOLUTIONS_MAX if target.markers else 1):
+        if found.lacking:
+            known = {**usable, **_resolved(asked, fixed, unusable, scratch, target)}
+            found = _dependencies(needs, known, fixed, target)
+            asked += found.unknown
+    return known, found
+
+
+def _report_other_versions(
+    versions: Mapping[str, Version], installed: Mapping[str, _Package], unusable: Mapping[str, str], target: WheelTarget
+) -> None:
+    """Name each package that sites get in another version than the code was tried with."""
+    for name in sorted(versions.keys() & installed.keys()):
+        tried = installed[name].version
+        if name in unusable:
+            note(f"atoll: sites get {name} {versions[name]}, because your {tried} has no wheel for {target.name}")
+        elif Version(tried) != versions[name]:
+            note(f"atoll: sites get {name} {versions[name]} instead of your {tried}, to fit the other packages")
 
 
 def _is_portable(wheel: Path) -> bool:
@@ -242,12 +298,12 @@ def _downloaded(wanted: set[tuple[str, Version]], scratch: Path, target: WheelTa
     except OSError:  # a read-only home
         folder, unfinished = scratch, Path(mkdtemp(dir=scratch))
     try:
-        known = _usable(folder, target)
+        known = _usable(folder, wanted, target)
         if missing := sorted(f"{name}==={version}" for name, version in wanted - {*known}):
-            _pip(["download", "--no-deps", *target.pip_options, "--dest", str(unfinished), *missing], scratch)
+            _pip(["download", "--no-deps", *target.pip_options, "--dest", str(unfinished), *missing], scratch, target)
             for file in unfinished.iterdir():
                 move_into_place(file, folder / file.name)
-            known = _usable(folder, target)
+            known = _usable(folder, wanted, target)
     finally:
         rmtree(unfinished, ignore_errors=True)
     for pin in wanted:
@@ -258,9 +314,24 @@ def _downloaded(wanted: set[tuple[str, Version]], scratch: Path, target: WheelTa
     return [known[pin] for pin in wanted]
 
 
-def _usable(folder: Path, target: WheelTarget) -> Mapping[tuple[str, Version], Path]:
-    """The wheels in the folder that the target can load."""
-    return {_name_of(file): file for file in folder.glob("*.whl") if target.tags & parse_wheel_filename(file.name)[3]}
+def _usable(folder: Path, wanted: set[tuple[str, Version]], target: WheelTarget) -> Mapping[tuple[str, Version], Path]:
+    """The wanted wheels in the folder that the target can load."""
+    files = [file for file in folder.glob("*.whl") if _name_of(file) in wanted]
+    return {
+        _name_of(file): file
+        for file in files
+        if target.tags & parse_wheel_filename(file.name)[3] and _allows_python(file, target)
+    }
+
+
+def _allows_python(wheel: Path, target: WheelTarget) -> bool:
+    """A wheel that was fetched for this Python may need it, although its tag says ``py3``."""
+    if (python := target.markers.get("python_full_version")) is None:
+        return True
+    try:
+        return SpecifierSet(_metadata_of(wheel).get("Requires-Python", "")).contains(python)
+    except InvalidSpecifier:  # pip ignores it too
+        return True
 
 
 def _dependencies(
@@ -302,7 +373,7 @@ def _required(package: _Package, extras: Iterable[str], target: WheelTarget) -> 
 
 
 def _resolved(
-    needs: Sequence[str], fixed: Mapping[str, _Package], scratch: Path, target: WheelTarget
+    needs: Sequence[str], fixed: Mapping[str, _Package], unusable: Mapping[str, str], scratch: Path, target: WheelTarget
 ) -> Mapping[str, _Package]:
     """The packages that pip would install here, with their versions."""
     constraints, report = scratch / "constraints.txt", scratch / "report.json"
@@ -311,9 +382,10 @@ def _resolved(
     limits += [
         f"{need.name}{need.specifier}" for package in libraries.values() for need in _required(package, (), target)
     ]
+    limits += [f"{name}!={version}" for name, version in unusable.items()]
     constraints.write_text("\n".join(limits))
     options = ["--dry-run", "--report", str(report), "--constraint", str(constraints), *target.pip_options]
-    _pip(["install", *options, *needs], scratch)
+    _pip(["install", *options, *needs], scratch, target)
     found = (install["metadata"] for install in json.loads(report.read_bytes())["install"])
     return {
         canonicalize_name(metadata["name"]): _Package(metadata["version"], metadata.get("requires_dist", ()))
@@ -360,19 +432,23 @@ def _name_of(file: Path) -> tuple[str, Version]:
 
 def _requirements_in(file: Path) -> Sequence[str]:
     """What the wheel's metadata requires."""
+    return _metadata_of(file).get_all("Requires-Dist", [])
+
+
+def _metadata_of(file: Path) -> Message:
+    """The headers of the wheel's metadata."""
     metadata = "-".join(file.name.split("-")[:2]) + ".dist-info/METADATA"
     try:
         with ZipFile(file) as archive:
             name = next(member for member in archive.namelist() if member.lower() == metadata.lower())
-            headers = BytesHeaderParser().parsebytes(archive.read(name))
+            return BytesHeaderParser().parsebytes(archive.read(name))
     except OSError as error:
         raise unreadable(file, error) from None
     except (*ZIP_ERRORS, StopIteration):
         raise UsageError(f"{file} is not a wheel", mend="download it again") from None
-    return headers.get_all("Requires-Dist", [])
 
 
-def _pip(arguments: Sequence[str], scratch: Path) -> None:
+def _pip(arguments: Sequence[str], scratch: Path, target: WheelTarget) -> None:
     """Run pip.
 
     Raises:
@@ -385,17 +461,19 @@ def _pip(arguments: Sequence[str], scratch: Path) -> None:
     if done.status is None or done.status < 0:
         raise UsageError("pip cannot fetch the packages", why=done.failure, mend=f"try again, or {BRING}")
     if done.failure:
-        raise _explained(done.errors, done.text, log.read_text(errors="replace") if log.exists() else "")
+        raise _explained(done.errors, done.text, log.read_text(errors="replace") if log.exists() else "", target)
 
 
-def _explained(errors: str, output: str, log: str) -> UsageError:
-    """Say why pip has failed; its own message hides that a package exists as source only."""
+def _explained(errors: str, output: str, log: str, target: WheelTarget) -> UsageError:
+    """Say why pip has failed; its own message hides that a package exists as source only, or for other Pythons."""
     if "No module named pip" in errors:
         return UsageError(
             "the packages that sites may lack cannot be fetched",
             why="pip is missing here",
             mend=f"install it with {sys.executable} -m ensurepip, or {BRING}",
         )
+    if refused := re.search(r"Package '([\w.-]+)' requires a different Python", errors):
+        return _OnlyOtherWheels(refused[1], target)
     missing = re.search(r"No matching distribution found for (.+)", errors)
     if missing is None:
         conflict = output.partition("The conflict is caused by:")[2].partition("\n\n")[0]
@@ -405,8 +483,13 @@ def _explained(errors: str, output: str, log: str) -> UsageError:
             why="\n".join(line for line in lines[:LINES_SHOWN] if not line.startswith("WARNING")),
             mend="change the versions in needs; those of PyTorch, numpy and ONNX are fixed, because sites use them",
         )
-    wanted = missing[1].partition(" (from")[0].strip()
+    return _explain_missing(missing[1].partition(" (from")[0].strip(), errors, log, target)
+
+
+def _explain_missing(wanted: str, errors: str, log: str, target: WheelTarget) -> UsageError:
     what = f"there is no wheel of {wanted}"
+    if _exists_as_other_wheel(wanted, log):
+        return _OnlyOtherWheels(wanted, target)
     if _exists_as_source(wanted, log):
         return UsageError(
             what,
@@ -422,6 +505,18 @@ def _explained(errors: str, output: str, log: str) -> UsageError:
         why="pip's index has no such package, or no version for this Python and kind of machine",
         mend=f"correct its name and version; or {BRING}",
     )
+
+
+def _exists_as_other_wheel(wanted: str, log: str) -> bool:
+    requirement = Requirement(wanted)
+    for address in re.findall(r"(?:Skipping link|Link requires a different Python).*?(\S+\.whl)", log):
+        try:
+            name, version, *_ = parse_wheel_filename(unquote(address.rpartition("/")[2]))
+        except ValueError:
+            continue
+        if name == canonicalize_name(requirement.name) and requirement.specifier.contains(version, prereleases=True):
+            return True
+    return False
 
 
 def _exists_as_source(wanted: str, log: str) -> bool:

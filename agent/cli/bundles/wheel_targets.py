@@ -4,6 +4,7 @@ At a site, the others are taken to be like it. A laptop says nothing about them,
 most common one: x86-64, with the Python of the Debian package and the container images.
 """
 
+import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -28,11 +29,15 @@ class WheelTarget:
     markers: Mapping[str, str]
     """The environment markers in which it differs from this Python."""
     pip_options: tuple[str, ...]
+    name: str
+    """For messages."""
 
 
 def this_machine() -> WheelTarget:
     """Return the Python that runs this command."""
-    return WheelTarget(frozenset(wheel_tags()), {}, ())
+    return WheelTarget(
+        frozenset(wheel_tags()), {}, (), "Python {}.{} on this kind of machine".format(*sys.version_info)
+    )
 
 
 def sites(*, is_login: bool = False) -> WheelTarget:
@@ -55,4 +60,4 @@ def packaged_site() -> WheelTarget:
         "python_full_version": f"{version}.0",
     }
     options = (f"--python-version={version}", "--implementation=cp", *(f"--platform={name}" for name in platforms))
-    return WheelTarget(frozenset(tags), markers, options)
+    return WheelTarget(frozenset(tags), markers, options, f"the sites' Python {version} on Linux x86-64")

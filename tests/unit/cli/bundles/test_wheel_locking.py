@@ -9,13 +9,14 @@ from wheel_files import OTHER_TAG, OWN_TAG, make_wheel
 
 from agent.cli.bundles import wheel_locking
 from agent.cli.bundles.wheel_locking import locked_wheels
+from agent.cli.bundles.wheel_targets import packaged_site
 from agent.foundation.errors import UsageError
 
 pytestmark = pytest.mark.process
 
 
-def locked(needs, folder=None):
-    with locked_wheels(needs, folder) as found:
+def locked(needs, folder=None, target=None):
+    with locked_wheels(needs, folder, target=target) as found:
         files = [wheel.file.partition("-py3")[0] for wheel in found.lock]
         joined = found.path.read_bytes()
         assert found.size == len(joined)
@@ -107,3 +108,47 @@ def test_pip_fetches_wheels_and_builds_nothing(tmp_path, monkeypatch):
     ]
     monkeypatch.setattr(wheel_locking, "distributions", lambda: installed)
     assert locked(["tried"]) == ["tried-1.0"]
+
+
+FOR_SITES, FOR_LAPTOP = (f"cp{python}-cp{python}-manylinux2014_x86_64" for python in (311, 312))
+
+
+@pytest.fixture
+def laptop(tmp_path, monkeypatch):
+    """It has ``brought`` 1.0, which requires ``waves``, and ``waves`` 2.0. Its index is ``tmp_path``."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
+    has = {"brought": wheel_locking._Package("1.0", ["waves"]), "waves": wheel_locking._Package("2.0", ())}
+    installed = dict(wheel_locking._installed()) | has
+    monkeypatch.setattr(wheel_locking, "_installed", installed.items)
+    make_wheel(tmp_path, requires="waves")
+    make_wheel(tmp_path, "waves", "1.0", FOR_SITES, requires="helper")
+    make_wheel(tmp_path, "helper")
+
+
+@pytest.mark.usefixtures("laptop")
+@pytest.mark.parametrize("is_pure", [False, True])
+def test_sites_get_another_version_if_the_laptops_needs_a_newer_python(tmp_path, capsys, is_pure):
+    if is_pure:
+        for folder in (tmp_path, tmp_path / "cache/atoll/wheels"):
+            folder.parent.mkdir(parents=True, exist_ok=True)
+            make_wheel(folder, "waves", "2.0", python=">=3.12")
+    else:
+        make_wheel(tmp_path, "waves", "2.0", FOR_LAPTOP)
+    assert locked(["brought"], target=packaged_site()) == ["brought-1.0", "helper-1.0", f"waves-1.0-{FOR_SITES}.whl"]
+    assert "sites get waves 1.0, because your 2.0 has no wheel for the sites' Python 3.11" in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("laptop")
+def test_a_needed_version_without_a_wheel_for_the_sites_is_not_called_source_code(tmp_path):
+    make_wheel(tmp_path, "waves", "2.0", FOR_LAPTOP)
+    tarfile.open(tmp_path / "waves-2.0.tar.gz", "w").close()
+    with pytest.raises(UsageError, match=r"no wheel of waves 2\.0 for the sites' Python 3\.11"):
+        locked(["waves>=2"], target=packaged_site())
+
+
+@pytest.mark.usefixtures("laptop")
+def test_a_version_that_the_index_does_not_know_is_not_replaced_by_a_namesake():
+    with pytest.raises(UsageError, match="no such package"):
+        locked(["waves"], target=packaged_site())
