@@ -232,6 +232,13 @@ def test_the_client_goes_on_at_another_site_when_its_gateway_hangs(fleet):
     wait_for(lambda: fleet.listed(fleet.hub) == fleet.listed(used) == {"hub", "berlin", "hamburg"}, 60)
 
 
+def test_the_recipe_asks_each_site_for_its_own_certificate():
+    """Without ``sni``, HAProxy 3.3 asks for the balancer's name. Debian's 2.6, which the other tests run, does not."""
+    servers = re.findall(r"(?m)^ +server \w+ (\S+):8000 (.*)", (ROOT / "docs/operate/outside-clients.md").read_text())
+    assert servers
+    assert all(f"sni str({host}) verifyhost {host}" in options for host, options in servers)
+
+
 @pytest.mark.usefixtures("haproxy")
 def test_haproxy_passes_on_a_token_before_the_next_exists_and_a_leaving_client_stops_the_model(fleet):
     fleet.server.pause.clear()
