@@ -12,6 +12,7 @@ from paho.mqtt.client import MQTTMessage
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.streams.drivers.mqtt_client import RECEIVED_MAX, Broker, Closed, MqttSession
+from agent.features.streams.logic.backlog_pace import BacklogPace
 from agent.foundation.errors import Refused
 
 BACKLOG_S_MIN: Final = 1.0
@@ -56,6 +57,7 @@ class Subscription:
         """``may_be_clean``: a broker that refuses a persistent session is asked for a clean one."""
         self._broker, self._topics, self._listener, self._may_be_clean = broker, topics, listener, may_be_clean
         self._arrivals: list[Arrival] = []
+        self._pace = BacklogPace(monotonic_s())
         self._must_stop = threading.Event()
         self._loop = asyncio.get_running_loop()
         thread = ThreadPoolExecutor(1)  # of its own, because it runs for months and the loop has only a few
@@ -69,6 +71,7 @@ class Subscription:
 
     def _run(self) -> None:
         with contextlib.suppress(_Stopped), contextlib.closing(self._connect()) as session:
+            self._pace = BacklogPace(monotonic_s())  # the time to connect gives a broker no larger share
             listener, topics = self._listener, self._topics
             known = self._in_loop(lambda: listener.connected(self._broker, topics, is_resumed=session.is_resumed))
             is_unchanged = {*known} == {*topics}
@@ -86,6 +89,8 @@ class Subscription:
     def _connect(self) -> MqttSession:
         def note(message: MQTTMessage) -> None:
             self._arrivals.append(Arrival(message, monotonic_s(), wall_s()))
+            if message.qos:
+                self._pace.note(monotonic_s())
 
         try:
             return MqttSession(self._broker, note)
@@ -102,13 +107,16 @@ class Subscription:
             session.unsubscribe(topic)
 
     def _read_backlog(self, session: MqttSession) -> None:
-        """Read until the broker, with all its messages acknowledged, answers a ping without sending another."""
+        """Read until the broker, with all its messages acknowledged, answers a ping without sending another.
+
+        A broker that limits its rate does so between any two messages, so these must also have stopped coming.
+        """
         began_at = monotonic_s()
         while monotonic_s() - began_at < BACKLOG_S_MAX and not self._must_stop.is_set():
             self._hand_over(session)
             session.ping()
             if not self._arrivals:
-                if monotonic_s() - began_at > BACKLOG_S_MIN:
+                if monotonic_s() - began_at > BACKLOG_S_MIN and not self._pace.may_go_on(monotonic_s()):
                     return
                 self._read(session)
         self._hand_over(session)
