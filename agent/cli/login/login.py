@@ -1,7 +1,6 @@
 """``atoll login``: accepts an invitation, and keeps it as a context."""
 
 import argparse
-import getpass
 import os
 import ssl
 import sys
@@ -10,6 +9,7 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from agent.cli.login.hidden_prompt import ask_hidden
 from agent.cli.shared import contexts
 from agent.cli.shared.catalog_document_submission import submit_bodies
 from agent.cli.shared.context_choice import has_packaged_site
@@ -70,7 +70,7 @@ def _ask_for_invitation() -> str:
     """It is not echoed or kept in the shell's history, because it may hold a secret."""
     if not sys.stdin.isatty():
         return read_text(Path("-"), 4 * CHARS_MAX)
-    return getpass.getpass("Paste the invitation (it is not shown): ")
+    return ask_hidden("Paste the invitation (it is not shown): ")
 
 
 def _former_context(name: str, invitation: Invitation) -> contexts.Context | None:
