@@ -60,8 +60,9 @@ NOTES_CHARS_MAX = 4096
 """Enough for a hundred labels. The gateway gets the notes of all models in one message."""
 
 _OPTIONS = {CUDA_PROVIDER: {"arena_extend_strategy": "kSameAsRequested", "cudnn_conv_algo_search": "HEURISTIC"}}
-"""Default provider options. Device memory grows by the requested size instead of doubling. cuDNN chooses algorithms
-again for each new shape or size of a batch, so it must do that quickly."""
+"""Default provider options. Device memory grows by the requested size instead of doubling. ONNX Runtime keeps only
+the cuDNN plan of a convolution's last shape, so each change of a batch's size plans again, even back to an earlier one.
+``HEURISTIC`` does that fastest: ``EXHAUSTIVE`` times the candidates, and ``DEFAULT`` means cuDNN's slow fallback."""
 _MEMORY_OPTIONS = {CUDA_PROVIDER: "gpu_mem_limit", TENSORRT_PROVIDER: "trt_max_workspace_size"}
 """Provider options that limit a session's device memory (TensorRT: its workspace)."""
 _IN_A_NODE = "returned while running"
