@@ -6,6 +6,8 @@ connections. Gossip is counted where it is sent.
 
 Ports do not tell which connections lead to other sites: all programs share 443 and a proxy's port, and hole punching
 uses any port. But only those connections have the segment size ``SEGMENT_BYTES``, which the kernel reports too.
+Another site on this machine has it as well, so a connection counts only if one of this site's processes has it open, or
+has recorded it (``own_links``).
 """
 
 import contextlib
@@ -19,6 +21,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from agent.drivers.network import own_links
 from agent.drivers.network.tcp_connect import SEGMENT_BYTES
 
 NETLINK_SOCK_DIAG: Final = 4
@@ -63,6 +66,15 @@ def udp_packet_bytes(payload: bytes, host: str) -> int:
 def _total(parts: Iterable[TrafficBytes]) -> TrafficBytes:
     sent, received = zip(*parts, strict=True)
     return TrafficBytes(sum(sent), sum(received))
+
+
+class _OwnSockets(NamedTuple):
+    """The sockets of this site's processes."""
+
+    descriptors: set[str]
+    """What their descriptors lead to, such as ``socket:[7]``."""
+    cookies: set[bytes]
+    """Of their latest connections to sites, including those that have ended."""
 
 
 class MeshTraffic:
@@ -117,20 +129,23 @@ class MeshTraffic:
                         if not is_done:
                             yield message
 
-    def _own_descriptors(self) -> set[str] | None:
-        """Return what the descriptors of this site lead to, such as ``socket:[7]``; None if that is hidden."""
-        targets = set()
+    def _find_own_sockets(self) -> _OwnSockets | None:
+        """Return None if they are hidden."""
+        own = _OwnSockets(set(), set())
         try:
             for pid in filter(None, (os.getpid(), self._gateway_pid())):
                 for descriptor in Path(f"/proc/{pid}/fd").iterdir():
                     with contextlib.suppress(FileNotFoundError):  # closed meanwhile
-                        targets.add(os.readlink(descriptor))  # noqa: PTH115 - not a path
+                        target = os.readlink(descriptor)  # noqa: PTH115 - not a path
+                        own.descriptors.add(target)
+                        if target == own_links.DESCRIPTOR_TARGET:
+                            own.cookies.update(own_links.read_cookies(descriptor))
         except OSError:
             return None
-        return targets
+        return own
 
     def _count_bytes(self, messages: Iterator[bytes], *, is_open: bool) -> Iterator[TrafficBytes]:
-        own_descriptors = cache(self._own_descriptors)
+        own_sockets = cache(self._find_own_sockets)
         for message in list(messages):  # all of them first, so that none is newer than the descriptors
             here, there = message[_HEADER.size + 8 :][:16], message[_HEADER.size + 24 :][:16]
             if here == there or len(info := _attribute(message, _INFO)) < _TCP_INFO.size:
@@ -141,11 +156,14 @@ class MeshTraffic:
                 continue
             # Only an open connection has an owner, which may be another site on this machine.
             cookie, (inode,) = message[_COOKIE_AT : _COOKIE_AT + 8], struct.unpack_from("=I", message, _INODE_AT)
-            if is_open and inode and not self._is_own.get(cookie) and (own := own_descriptors()) is not None:
+            if is_open and inode and not self._is_own.get(cookie) and (own := own_sockets()) is not None:
                 if len(self._is_own) >= REMEMBERED_MAX:
                     self._is_own.clear()
-                self._is_own[cookie] = f"socket:[{inode}]" in own
-            if self._is_own.get(cookie, segment_bytes + option_bytes == SEGMENT_BYTES):
+                self._is_own[cookie] = f"socket:[{inode}]" in own.descriptors
+            if (is_own := self._is_own.get(cookie)) is None:  # it was never seen with an owner
+                own = own_sockets()
+                is_own = segment_bytes + option_bytes == SEGMENT_BYTES if own is None else cookie in own.cookies
+            if is_own:
                 is_ipv6 = message[_HEADER.size] == socket.AF_INET6 and not there.startswith(_IPV4_MAPPED)
                 headers = (_IPV6_BYTES if is_ipv6 else _IPV4_BYTES) + _TCP_BYTES + option_bytes
                 yield TrafficBytes(sent + packets_out * headers, received + packets_in * headers)

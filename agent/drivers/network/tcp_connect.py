@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 from agent.drivers.network.http_proxy import Proxy
+from agent.drivers.network.own_links import record_link
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.link_timeouts import kernel_round_trip_s, note_round_trip
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
@@ -62,7 +63,9 @@ def set_link_options(connection: socket.socket) -> None:
 
     A broken connection ends within seconds instead of a quarter of an hour. A busy or stopped process is not
     affected, because its kernel answers. Connections accepted by a listening socket inherit the options.
+    The connection also counts as this site's traffic from now on.
     """
+    record_link(connection)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (
         (socket.TCP_KEEPIDLE, KEEPALIVE_AFTER_S),

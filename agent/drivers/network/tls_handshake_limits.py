@@ -26,6 +26,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 from weakref import WeakKeyDictionary
 
+from agent.drivers.network.own_links import record_link
 from agent.drivers.network.tcp_connect import fit_to_link, set_link_options
 from agent.drivers.network.tls import DATA_ALPN
 from agent.drivers.system.cpu_starvation import Slowdown
@@ -241,6 +242,7 @@ class HandshakeLimiter:
                 return
             connection.setblocking(False)
             if not self._is_for_all:
+                record_link(connection)
                 fit_to_link(connection)
             self._receive(connection, str(address[0]).removeprefix("::ffff:"))
 

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import subprocess
+import sys
 import threading
 import zlib
 
@@ -16,6 +17,17 @@ from tests.unit.virtual_time import block_until
 BODY = b"x" * 200_000
 HERE = ""
 """The caller's address; each test has its own."""
+BRIEF_CALL = f"""
+import socket, sys
+from agent.drivers.network.tcp_connect import set_link_options
+
+with socket.socket() as connection:
+    set_link_options(connection)
+    connection.bind((sys.argv[1], 0))
+    connection.connect(("127.0.7.2", int(sys.argv[2])))
+    connection.sendall(b"x" * {len(BODY)})
+sys.stdin.read()
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -100,6 +112,21 @@ def test_the_gateway_counts_but_not_another_site_on_this_machine(is_gateway):
         assert round(traffic.read().sent / len(BODY)) == is_gateway
     block_until(lambda: traffic.read() and not traffic._is_own)
     assert round(traffic.read().sent / len(BODY)) == is_gateway
+    asyncio.run(traffic.close())
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("is_gateway", [True, False])
+def test_a_connection_that_ends_between_two_readings_counts_only_at_its_own_site(is_gateway):
+    with socket.create_server(("127.0.7.2", 0)) as server:
+        command = [sys.executable, "-c", BRIEF_CALL, HERE, str(server.getsockname()[1])]
+        traffic = MeshTraffic(lambda: NOTHING, lambda: caller.pid if is_gateway else None)
+        with subprocess.Popen(command, stdin=subprocess.PIPE) as caller:
+            with server.accept()[0] as accepted:
+                assert accepted.recv(len(BODY) + 1, socket.MSG_WAITALL) == BODY
+            close(*exchange(BODY[:1000]))  # the kernel reports this one later
+            block_until(lambda: traffic.read().sent > 1000 + is_gateway * len(BODY))
+            assert round(traffic.read().sent / len(BODY)) == is_gateway
     asyncio.run(traffic.close())
 
 
