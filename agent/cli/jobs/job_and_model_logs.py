@@ -6,6 +6,7 @@ import re
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.foundation.errors import NotFound
+from agent.foundation.letter_case import suggest_other_case
 from agent.wire.answers.jobs import JobLog
 from agent.wire.answers.models import ListedVersion, ModelList, ModelLog
 
@@ -36,7 +37,8 @@ def _why_nothing(model: str, known: list[ListedVersion]) -> str:
     """
     versions = [row for row in known if row.name == model]
     if not versions:
-        raise NotFound(f"there is no model {model!r}", mend="atoll model list shows all models")
+        mend = suggest_other_case(model, (row.name for row in known)) or "atoll model list shows all models"
+        raise NotFound(f"there is no model {model!r}", mend=mend)
     if not any(row.is_code for row in versions):
         return f"{model} is not Python code, so it prints nothing."
     sites = {site.name for row in versions for site in row.sites if site.state in ("ready", "failing")}

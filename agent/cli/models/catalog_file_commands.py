@@ -44,6 +44,7 @@ from agent.cli.shared.text_files import read_text
 from agent.config.layers import problems_of_document
 from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import NotFound, Refused, UsageError
+from agent.foundation.letter_case import suggest_other_case
 from agent.logic.catalog.immutable_versions import content_differs
 from agent.logic.catalog.pruning import list_paused_by_command
 from agent.logic.catalog.rollout import at_once, is_rollout
@@ -163,9 +164,12 @@ def diff_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
 
 def get(args: argparse.Namespace) -> int:
     """Print documents as ``apply`` takes them."""
-    rows = _documents(admin_client(args), kind=args.kind or "", name=args.name or "")
+    client = admin_client(args)
+    rows = _documents(client, kind=args.kind or "", name=args.name or "")
     if args.name and not rows:
-        raise NotFound(f"there is no {args.kind} {args.name!r}", mend="atoll get shows all")
+        names = (row.name for row, _ in _documents(client, kind=args.kind))
+        mend = suggest_other_case(args.name, names) or "atoll get shows all"
+        raise NotFound(f"there is no {args.kind} {args.name!r}", mend=mend)
     if args.json:
         print_json({"documents": [_describe_document(row, body) for row, body in rows]})
         return 0

@@ -27,11 +27,13 @@ from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import check_can_publish, find_body, submit_bodies
 from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.model_queries import list_all_versions, list_versions
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size
 from agent.cli.shared.reporting import Reporter, note, reporting_to
 from agent.cli.shared.site_queries import list_members
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.letter_case import find_other_case
 from agent.logic.catalog.rollout import is_rollout
 from agent.logic.identity.publisher_scope import check_model, check_place, check_upstream
 from agent.wire.answers.catalog import SubmittedDocument
@@ -156,6 +158,7 @@ def push_model(options: PushOptions, caller: Caller, signing: PushSigner | None 
         options = _check_allowed(options, caller, signing)
 
         client = caller.client
+        _warn_of_other_case(client, options.name)
         options = fetch_model(client, options, stack)
         model = prepare_model(Push(client, options, stack, signing.may_run_code))
         published = client.at_one_site(lambda: _publish(options, caller, signing, model, golden))
@@ -189,6 +192,17 @@ def _check_allowed(options: PushOptions, caller: Caller, signing: PushSigner) ->
     if confirm_losses(client, caller.confirmation, drafts).has_losses:
         caller.confirmation.is_given = True  # not asked again for the real documents
     return options
+
+
+def _warn_of_other_case(client: AdminClient, name: str) -> None:
+    """Warn if the push makes a new model, where the user has probably meant a version of an existing one."""
+    if list_versions(client, name):
+        return
+    if other := find_other_case(name, (version.name for version in list_all_versions(client))):
+        note(
+            f"atoll: {name} is a new model beside {other}, because names are case-sensitive;"
+            f" for a new version of that model, push with --name {other}"
+        )
 
 
 def _publish(

@@ -8,7 +8,7 @@ from agent.cli.shared.catalog_document_submission import find_body, load_signer,
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.confirmation import confirmation_of
-from agent.cli.shared.model_queries import list_versions
+from agent.cli.shared.model_queries import list_versions, suggest_model
 from agent.cli.shared.output import print_json
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.ids import Digest
@@ -56,7 +56,7 @@ def find_version(client: AdminClient, name: str, number: str) -> ModelVersion:
                 row.source,
                 published_ms=row.published_ms,
             ).as_kind(KINDS.get(row.kind, ONNX))
-    raise NotFound(f"there is no model {name}:{number}", mend="see atoll model list")
+    raise NotFound(f"there is no model {name}:{number}", mend=suggest_model(client, name) or "see atoll model list")
 
 
 def refuse_if_deployed(client: AdminClient, name: str, number: str) -> None:

@@ -10,7 +10,7 @@ from agent.cli.models.unmeasured_conditions import list_first_versions
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.model_queries import list_rollouts
+from agent.cli.shared.model_queries import list_rollouts, suggest_model
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, span
 from agent.cli.shared.reporting import note
 from agent.cli.shared.wave_tables import LATE_SHOWN_MAX, describe_check, print_checks, print_hold_hint, print_progress
@@ -126,6 +126,8 @@ def _no_rollout(client: AdminClient, model: str) -> NotFound:
         for row in list_first_versions(client, model):
             why += f"; version {row.version}, {describe_check(row.checks[0])}"
         return NotFound(f"{model!r} has no rollout yet", why=why, mend="push that version, or let a job publish it")
+    if deployment is None and (mend := suggest_model(client, model)):
+        return NotFound(f"there is no model {model!r}", mend=mend)
     return NotFound(
         f"{model!r} has no rollout", mend=f"write [deployment.{model}.rollout], apply it, then publish the next version"
     )

@@ -6,6 +6,7 @@ from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, open_scaling_repor
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import progress_of
+from agent.cli.shared.model_queries import suggest_model
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, print_unanswered
 from agent.foundation.errors import NotFound
 from agent.foundation.json_object import JsonObject
@@ -31,7 +32,7 @@ def status(args: argparse.Namespace) -> int:
     listed = ModelList.read(client.get("/1/models", model=name))
     models = [model for model in listed.models if version in ("", model.version)]
     if name and not models:
-        raise NotFound(f"there is no model {args.model}", mend="see atoll model list")
+        raise NotFound(f"there is no model {args.model}", mend=suggest_model(client, name) or "see atoll model list")
     rows = [row for model in models for row in _site_rows(model, found)]
     rows.sort(key=lambda row: row.state == "ready")
     scaling = open_scaling_reports(client)

@@ -1,6 +1,7 @@
 """The requests about models that several commands make."""
 
 from agent.cli.shared.client import AdminClient
+from agent.foundation.letter_case import suggest_other_case
 from agent.wire.answers.models import ListedVersion, ModelList
 from agent.wire.answers.rollouts import ModelRollout, RolloutList
 
@@ -19,3 +20,8 @@ def list_all_versions(client: AdminClient) -> list[ListedVersion]:
 def list_rollouts(client: AdminClient, model: str) -> list[ModelRollout]:
     """Return the model's rollout, if it has one."""
     return RolloutList.read(client.get("/1/rollouts", model=model)).rollouts
+
+
+def suggest_model(client: AdminClient, name: str) -> str:
+    """Return advice for an unknown model's name that a model has in another letter case; otherwise nothing."""
+    return suggest_other_case(name, (version.name for version in list_all_versions(client)))

@@ -18,6 +18,7 @@ from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.models.unfit_sites import passed_over, why_unfit
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, NotFound, UsageError
+from agent.foundation.letter_case import suggest_other_case
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL
 from agent.logic.routing.view import View
 from agent.logic.serving.fair_queue import is_application_name
@@ -259,9 +260,10 @@ class AdminModels:
         key = model_key(name, version)
         item = self._driver.site.site_models.items.get(key)
         if item is None:
+            names = (served.version.name for served in self._driver.site.site_models.items.values())
             raise NotFound(
                 f"this site is not to serve {model!r}",
-                mend="name a model and its version as atoll model list shows them",
+                mend=suggest_other_case(name, names) or "name a model and its version as atoll model list shows them",
             )
         before = VersionState(name=name, version=version, state=self._state(item), reason=item.reason)
         self._driver.feed(ModelReleased(key))

@@ -11,6 +11,7 @@ from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.foundation.errors import NotFound, Refused, UsageError
+from agent.foundation.letter_case import suggest_other_case
 from agent.logic.catalog.catalog import Catalog
 from agent.logic.catalog.history import TABLE
 from agent.logic.identity.publishers import names_by_key
@@ -60,7 +61,9 @@ class AdminCatalog:
         """
         present = self._catalog.get(key)
         if present is None:
-            raise NotFound(f"there is no {key.kind} {key.name!r}", mend="atoll get shows all")
+            keys = (key_of(entry.body) for entry in self._catalog)
+            mend = suggest_other_case(key.name, (other.name for other in keys if other.kind == key.kind))
+            raise NotFound(f"there is no {key.kind} {key.name!r}", mend=mend or "atoll get shows all")
         query = f"SELECT document FROM {TABLE} WHERE kind = ? AND name = ?"  # noqa: S608 - constant
         rows = await read_rows(self._store, query, key.kind, key.name)
         documents = [unpack(Document, row["document"]) for row in rows]

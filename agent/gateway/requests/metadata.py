@@ -92,7 +92,8 @@ class ServerMetadata:
         """
         view, metrics = self._state.view, self._state.metrics
         if name is not None and not any(version in (None, model.version) for model in view.versions(name)):
-            raise NotFound(f"Request for unknown model {name!r}" + (f" version {version!r}" if version else ""))
+            what = f"Request for unknown model {name!r}" + (f" version {version!r}" if version else "")
+            raise NotFound(what, mend=view.suggest_name(name))
         async for some in in_turns(view.all_versions() if name is None else view.versions(name)):
             yield [
                 {"name": model.name, "version": model.version, **metrics.statistics(model.name, model.version)}

@@ -91,7 +91,7 @@ class Repository:
             raise NotFound(
                 f"failed to {'load' if is_load else 'unload'} unknown model {model[:80]!r}",
                 why="only what is in the cluster's catalog can be loaded or unloaded",
-                mend=f"publish it with {PUSH}",
+                mend=self._state.view.suggest_name(model) or f"publish it with {PUSH}",
             )
         await self._control.repository(model, who, is_load=is_load)
 

@@ -155,9 +155,8 @@ def resolve(view: View, name: str, version: str | None) -> KnownModel:
     """
     versions = view.versions(name)
     if not versions:
-        raise NotFound(
-            f"Request for unknown model {name!r}", mend="see `atoll model list`, or POST /v2/repository/index"
-        )
+        mend = view.suggest_name(name) or "see `atoll model list`, or POST /v2/repository/index"
+        raise NotFound(f"Request for unknown model {name!r}", mend=mend)
     if version is not None:
         for model in versions:
             if model.version == version:

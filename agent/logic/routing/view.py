@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from agent.foundation.ids import Digest, SiteId
+from agent.foundation.letter_case import suggest_other_case
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalModel, RemoteSite, ViewChange
 
@@ -105,6 +106,10 @@ class View:
     def versions(self, name: str) -> tuple[KnownModel, ...]:
         """Return the published versions of a model, sorted."""
         return self._versions.get(name, ())
+
+    def suggest_name(self, name: str) -> str:
+        """Return advice for an unknown model's name that a model has in another letter case; otherwise nothing."""
+        return suggest_other_case(name, self._names)
 
     def stand_in(self, name: str) -> KnownModel | None:
         """Return the version that can answer here for a model whose default version is not ready here."""

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.errors import Busy, NotFound, Refused
 from agent.foundation.frozen_struct import Struct
+from agent.foundation.letter_case import suggest_other_case
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.residency_matching import Group, is_within
 
@@ -180,7 +181,8 @@ def find_versions(every: Mapping[NameAndVersion, ModelVersion], name: str, versi
         raise NotFound(
             f"the catalog has no model {name!r}" + (f" version {version!r}" if version else ""),
             why=f"known are {known}" if known else "",
-            mend="publish it with atoll model push",
+            mend=suggest_other_case(name, (model.name for model in every.values()))
+            or "publish it with atoll model push",
         )
     return matching
 

@@ -26,6 +26,33 @@ def test_what_get_prints_apply_takes_and_finds_unchanged(sites: tuple[Daemon, Da
     assert done.stdout.splitlines() == ["model magika:1 is unchanged", "deployment magika is unchanged"]
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        "model status Magika",
+        "model logs Magika",
+        "model load Magika",
+        "model unload Magika",
+        "model release Magika:1",
+        "model retire Magika:1",
+        "model remove Magika:1",
+        "route explain Magika",
+        "rollout status Magika",
+        "get model Magika:1",
+        "get deployment Magika",
+        "history deployment Magika",
+        "rollback deployment Magika",
+    ],
+)
+def test_a_name_in_another_letter_case_gets_the_exact_name(sites: tuple[Daemon, Daemon], command: str) -> None:
+    assert "did you mean 'magika" in sites[0].cli(*command.split(), ok=False).stderr
+
+
+def test_a_push_under_a_name_in_another_letter_case_names_the_existing_model(sites: tuple[Daemon, Daemon]) -> None:
+    done = sites[0].cli("model", "push", str(sites[0].folder / "missing.onnx"), "--name", "Magika", ok=False)
+    assert "--name magika" in done.stderr
+
+
 def test_a_change_is_shown_made_seen_at_the_other_site_and_taken_back(sites: tuple[Daemon, Daemon]) -> None:
     berlin, paris = sites
     file = berlin.folder / "catalog.toml"

@@ -53,6 +53,7 @@ from agent.gateway.rest.open_inference_http import Responder, json_response
 from agent.gateway.rest.openapi import documented
 from agent.gateway.rest.routes import Route
 from agent.logic.routing.site_eligibility import RoutingRequest, resolve
+from agent.logic.routing.view import View
 from agent.logic.serving.error_responses import OK, ScopeLacking, error_body, status_of
 from agent.logic.serving.json_size_limits import check_json_nesting, check_json_size
 from agent.logic.serving.json_with_nan import read_json
@@ -191,7 +192,7 @@ class OpenAiApi:
             found = resolve(self._state.view, name, version or None)
             if await self._is_listed(found, read_request_id(request.headers)):
                 return json_response(_describe_model(request, found))
-        raise _no_model(name)
+        raise _no_model(self._state.view, name)
 
     async def embed(self, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/embeddings``."""
@@ -362,7 +363,7 @@ class OpenAiApi:
         name, version = self._reference(client, model)
         client.require(name)
         if not self._state.view.versions(name):
-            raise _no_model(name)
+            raise _no_model(self._state.view, name)
         request.match_info["model"] = name
         if version:
             request.match_info["version"] = version
@@ -376,7 +377,7 @@ class OpenAiApi:
         self._choose(request, client, model)
         name = request.match_info["model"]
         if not any(known.is_default and known.kind.takes_text for known in self._state.view.versions(name)):
-            raise _no_model(name)
+            raise _no_model(self._state.view, name)
 
 
 def _suggestion(path: str, routes: Iterable[Route]) -> str:
@@ -391,8 +392,9 @@ def _suggestion(path: str, routes: Iterable[Route]) -> str:
     return "GET /v1/openapi.json lists all paths"
 
 
-def _no_model(name: str) -> NotFound:
-    return NotFound(f"there is no language model {name!r:.80}", mend="GET /v1/models lists them")
+def _no_model(view: View, name: str) -> NotFound:
+    mend = view.suggest_name(name) or "GET /v1/models lists them"
+    return NotFound(f"there is no language model {name!r:.80}", mend=mend)
 
 
 def _events(form: TextResponse) -> Encoding:
