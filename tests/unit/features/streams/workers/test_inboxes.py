@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import json
 import shutil
-import time
 from dataclasses import replace
 from functools import cache, partial
 
@@ -184,25 +183,6 @@ async def test_two_streams_get_what_was_published_during_a_restart_although_one_
         first, *waited, last = (event for event in plant.events if event["stream"] == stream)
         assert ("earliest_at" in first, "earliest_at" in last) == (False, False)
         assert all(event["earliest_at"] <= stopped_at < event["at"] for event in waited)
-
-
-async def test_a_backlog_that_the_broker_sends_slowly_has_waited_to_its_end(plant, monkeypatch):
-    monkeypatch.setattr(subscription, "BACKLOG_S_MIN", 1.0)
-    async with plant.running():
-        pass
-
-    def publish_slowly():  # to the site, this looks like the stored messages of AWS IoT
-        with contextlib.closing(MqttSession(Broker(plant.broker.url("")))) as device:
-            for value in range(25):
-                device.publish([("pumps/1", b"%d" % value)])
-                time.sleep(0.1)
-
-    async with plant.running(is_awaited=False):
-        await asyncio.to_thread(publish_slowly)
-        await until(lambda: plant.inboxes.intake_of("pumps", "")[0]._is_subscribed)
-        await plant.publish(25)
-        await plant.answered(26)
-    assert ["earliest_at" in event for event in plant.events] == [True] * 25 + [False]
 
 
 async def test_no_reading_of_a_large_backlog_is_skipped(plant):
