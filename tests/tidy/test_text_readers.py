@@ -44,6 +44,7 @@ MACHINES = {
     "config/address_detection.py": {"_lines"},
     "drivers/network/interfaces.py": {"_ipv6_flags"},
     "drivers/mesh/mdns.py": {"_versions"},
+    "drivers/network/own_links.py": {"read_cookies"},
     "drivers/system/memory_tuning.py": {"resident_bytes"},
     "drivers/processes/oom_kills.py": {"kills"},
     "drivers/processes/hang_detection.py": {"Progress._is_traced", "stat_fields"},
