@@ -216,19 +216,28 @@ def _fetched(
         try:
             known, found = _chosen(needs, installed, unusable, _fixed(ours), scratch, target)
         except UsageError as error:
-            raise obstacle or error from None  # the first says why the installed version will not do
-        versions = {name: Version(known[name].version) for name in found.names}
-        same = {name for name in found.names & ours.keys() if known[name].version == ours[name].version}
+            raise obstacle or error from None  # the obstacle says why the installed version will not do
         try:
-            files = _with_public_builds({(name, versions[name]) for name in found.names - same}, scratch, target)
-            break
+            files = _wheels_of(found, known, ours, scratch, target)
         except _OnlyOtherWheels as error:
             # No other failure leads to another version: the index may have a stranger's package of a private name.
             if not target.markers or error.package in unusable or error.package not in installed:
                 raise
             obstacle, unusable[error.package] = error, installed[error.package].version
-    if unusable:
-        _report_other_versions(versions, installed, unusable, target)
+        else:
+            if unusable:
+                versions = {name: Version(known[name].version) for name in found.names}
+                _report_other_versions(versions, installed, unusable, target)
+            return files
+
+
+def _wheels_of(
+    found: _Found, known: Mapping[str, _Package], ours: Mapping[str, _Package], scratch: Path, target: WheelTarget
+) -> Sequence[Path]:
+    """Download the chosen packages, except those that sites have."""
+    versions = {name: Version(known[name].version) for name in found.names}
+    same = {name for name in found.names & ours.keys() if known[name].version == ours[name].version}
+    files = _with_public_builds({(name, versions[name]) for name in found.names - same}, scratch, target)
     # Installing the code's packages here may have downgraded some of Atoll's, of which sites have later versions.
     spare: Sequence[Path] = ()
     with suppress(UsageError):  # sites then use their own
