@@ -6,6 +6,7 @@ The libraries are not imported: a value can only be of their classes if the code
 import dataclasses
 import sys
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -21,8 +22,8 @@ from agent.logic.serving.datatypes import DATATYPES
 
 _OPTIONS = orjson.OPT_SERIALIZE_NUMPY | orjson.OPT_NON_STR_KEYS
 _PLAIN = (str, int, float, bool, NoneType, Enum, UUID)
-_METHODS = ("to_pylist", "as_py", "to_dicts", "toarray", "tolist")
-"""What gives the values of Arrow's tables and scalars, Polars' tables, sparse matrices, and arrays or tensors."""
+_METHODS = ("to_pylist", "as_py", "to_dicts", "toarray")
+"""What gives the values of Arrow's tables and scalars, Polars' tables, and sparse matrices."""
 
 
 class NotAsDeclared(TypeError):
@@ -73,12 +74,8 @@ class _Converter:
         simpler = _simplify(value)
         if simpler is not value:
             return simpler
-        if not isinstance(value, Iterable) or hasattr(value, "columns"):  # a table would yield only its headings
-            raise NotAsDeclared(
-                f"a {type(value).__name__} has no JSON form; use numbers, texts, lists, dicts, arrays or DataFrames"
-            )
         if id(value) not in self._iterated:
-            self._iterated[id(value)] = value, list(value)
+            self._iterated[id(value)] = value, _list_items(value)
         return self._iterated[id(value)][1]
 
     def convert_all(self, value: Any) -> object:
@@ -89,12 +86,38 @@ class _Converter:
             return {_key(key): self.convert_all(item) for key, item in value.items()}
         if isinstance(value, list | tuple):
             return [*map(self.convert_all, value)]
-        if _is_plain(value) or isinstance(value, np.float32 | orjson.Fragment):
+        value = _write_floats(value)
+        if _is_plain(value) or isinstance(value, orjson.Fragment):
             return value
         if dataclasses.is_dataclass(value):
-            names = (field.name for field in dataclasses.fields(value) if not field.name.startswith("_"))
-            return {name: self.convert_all(getattr(value, name)) for name in names}
+            names = getattr(value, "__dict__", None) or [field.name for field in dataclasses.fields(value)]
+            return {name: self.convert_all(getattr(value, name)) for name in names if not name.startswith("_")}
         return self.convert_all(self.convert(value))
+
+
+def _write_floats(value: object) -> object:
+    """Let orjson write numpy's floats where it can, so that they have the same digits as in any other result."""
+    if isinstance(value, np.ndarray | np.generic) and value.dtype.kind == "f":
+        with suppress(orjson.JSONEncodeError):
+            return orjson.Fragment(orjson.dumps(value, option=_OPTIONS))
+    return value
+
+
+def _list_items(value: Any) -> list[object]:
+    if isinstance(value, Iterable):
+        items = list(value)
+        if not _are_headings(items, getattr(value, "columns", None)):
+            return items
+    raise NotAsDeclared(
+        f"a {type(value).__name__} has no JSON form; use numbers, texts, lists, dicts, arrays or DataFrames"
+    )
+
+
+def _are_headings(items: list[object], columns: object) -> bool:
+    """Some tables yield their rows, and others only the names of their columns."""
+    if not items or not isinstance(columns, Iterable):
+        return False
+    return all(isinstance(item, str | int) for item in items) and items == [*columns]
 
 
 def _is_plain(value: object) -> bool:
@@ -111,9 +134,10 @@ def _simplify(value: Any) -> object:
         return _of_pydantic(value)
     if isinstance(value, Mapping):
         return dict(value)
-    for name in _METHODS:
-        if callable(method := getattr(type(value), name, None)):
-            return method(value)
+    own = (getattr(value, name) for name in _METHODS if hasattr(type(value), name))
+    for method in (getattr(value, "tolist", None), *own):  # that of tensors, Series, and what imitates them
+        if callable(method):
+            return method()
     return _of_scalar(value)
 
 
@@ -124,7 +148,18 @@ def _of_scalar(value: object) -> object:
         return _duration(Decimal(value // timedelta(microseconds=1)).scaleb(-6))
     if isinstance(value, Decimal):
         return orjson.Fragment(str(value)) if value.is_finite() else None
-    return np.asarray(value) if hasattr(value, "__array__") else value
+    if hasattr(value, "__array__") and (hasattr(value, "columns") or not _can_iterate(value)):
+        return np.asarray(value)
+    return value
+
+
+def _can_iterate(value: Any) -> bool:
+    """A tensor without dimensions has ``__iter__``, but refuses it."""
+    try:
+        iter(value)
+    except TypeError:
+        return False
+    return isinstance(value, Iterable)
 
 
 def _duration(seconds: Decimal) -> str:
@@ -133,23 +168,23 @@ def _duration(seconds: Decimal) -> str:
 
 
 def _of_numpy(value: Any) -> object:
-    kind = value.dtype.kind
-    is_masked = is_a(value, "numpy.ma", "MaskedArray")
-    if kind in "mM":  # ``tolist`` would turn nanoseconds into integers
-        value = value.filled(value.dtype.type("NaT")) if is_masked else np.asarray(value)
-        return [*value] if value.ndim else _of_numpy_time(value[()])
-    if value.dtype == np.float32 and type(value) is np.ndarray and value.ndim:
-        return orjson.Fragment(orjson.dumps(np.ascontiguousarray(value), option=_OPTIONS))  # with its short digits
+    if value.dtype.kind == "M":
+        return _of_numpy_times(value)
     if value.dtype.type is np.longdouble:
         return value.astype(float).tolist()
     return value.tolist()
 
 
-def _of_numpy_time(value: Any) -> str | None:
+def _of_numpy_times(value: Any) -> object:
+    is_known_to_orjson = np.isscalar(value) or (type(value) is np.ndarray and value.ndim and value.flags.c_contiguous)
+    if not is_known_to_orjson and np.can_cast(value.dtype, "datetime64[us]"):  # nanoseconds would become integers
+        return value.tolist()
+    if is_a(value, "numpy.ma", "MaskedArray"):
+        value = value.filled(np.datetime64("NaT"))
+    if value.ndim:
+        return [*np.asarray(value)]
     if np.isnat(value):
         return None
-    if isinstance(value, np.timedelta64):
-        return _duration(Decimal(str(value / np.timedelta64(1, "s"))))
     return str(value.astype("datetime64[us]").item().isoformat())  # as orjson writes it
 
 
@@ -157,8 +192,6 @@ def _of_pandas(value: Any) -> object:
     pandas = sys.modules["pandas"]
     if isinstance(value, pandas.DataFrame):
         return _records(value)
-    if isinstance(value, pandas.Series):
-        return _of_series(value)
     if value is pandas.NA or value is pandas.NaT:
         return None
     return str(value) if isinstance(value, pandas.Period | pandas.Interval) else value
@@ -189,17 +222,6 @@ def _records(frame: Any) -> list[dict[object, object]]:
 def _column_name(label: object) -> object:
     """Dots join the levels of a heading."""
     return ".".join(str(part) for part in label if part != "") if isinstance(label, tuple) else _key(label)
-
-
-def _of_series(series: Any) -> object:
-    if _has_row_numbers(series):
-        return _cells(series)
-    if series.index.nlevels > 1:
-        is_name_free = series.name is not None and series.name not in series.index.names
-        return _records(series.to_frame(series.name if is_name_free else "value"))
-    if not series.index.is_unique:
-        raise NotAsDeclared("a Series has a label twice; return its reset_index() or tolist()")
-    return dict(zip(map(_key, series.index), _cells(series), strict=True))
 
 
 def _cells(column: Any) -> list[object]:

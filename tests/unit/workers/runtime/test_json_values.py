@@ -37,6 +37,27 @@ class Scores(pydantic.BaseModel, arbitrary_types_allowed=True):
     scores: np.ndarray
 
 
+class Table:
+    columns = ("a",)
+
+    def __init__(self, items):
+        self._items = items
+
+    def __iter__(self):
+        return iter(self._items)
+
+
+class Boxes:
+    def __iter__(self):
+        yield {"label": "cat"}
+
+    def __array__(self):
+        return np.zeros((1, 4))
+
+
+WITH_ATTRIBUTE = Forecast(1)
+vars(WITH_ATTRIBUTE)["note"] = "late"
+
 VALUES = [
     (SALES[:1], [{"shop": "0042", "id": 2**60 + 1, "sales": 0.1}]),
     (SALES[["id"]].iloc[[2, 1]], [{"id": 3}, {"id": 2}]),
@@ -50,18 +71,26 @@ VALUES = [
         ),
         [{"n": 2**60 + 1, "at": DAY, "c": "a"}, {"n": None, "at": None, "c": None}],
     ),
-    (SALES["sales"], [0.1, 2, 4]),
-    (SALES["shop"].value_counts(), {"0042": 2, "7": 1}),
-    (pd.Series([1], pd.to_datetime([DAY])), {DAY: 1}),
-    (SALES[2:].groupby(["shop", "id"])["sales"].sum(), [{"shop": "7", "id": 3, "sales": 4}]),
+    (SALES["sales"], SALES["sales"].tolist()),
+    (SALES["shop"].value_counts(), [2, 1]),
+    (pd.Series([1, 2], ["a", "a"]), [1, 2]),
+    (pd.Series(pd.to_datetime([DAY, None])), [DAY, None]),
+    (SALES[2:].groupby(["shop", "id"])["sales"].sum(), [4]),
+    (SALES[["id"]].iloc[2], [3]),
+    (Table([{"a": 1}]), [{"a": 1}]),
+    (Boxes(), [{"label": "cat"}]),
+    (WITH_ATTRIBUTE, {"rows": 1, "note": "late"}),
+    ([np.float16(0.1), np.float32([0.1])], [0.099975586, [0.1]]),
+    (np.array("2026-01-02", "M8[D]"), "2026-01-02"),
     ([pd.Period("2026-01"), pd.Timedelta(minutes=2), timedelta(seconds=-0.5)], ["2026-01", "PT120S", "-PT0.5S"]),
     (pa.table({"a": [1, None]}), [{"a": 1}, {"a": None}]),
     (sparse.csr_matrix([[0, 1]]), [[0, 1]]),
     (torch.ones(1, 2, dtype=torch.bfloat16, requires_grad=True), [[1, 1]]),
-    (np.float32([[0.1, 2], [3, 4]]).T, [[0.1, 3], [2, 4]]),
+    (np.float32([[0.1, 2], [3, 4]]).T, [[0.10000000149011612, 3], [2, 4]]),
     (np.array([1, 2], ">i4"), [1, 2]),
     (np.ma.array([1, 2], mask=[0, 1]), [1, None]),
-    (np.array([1_500_000_000], "m8[ns]"), ["PT1.5S"]),
+    (np.array([1_500_000_000], "m8[ns]"), [1_500_000_000]),
+    (np.array([1500, "NaT"], "m8[ms]"), ["PT1.5S", None]),
     *((np.array([DAY, "NaT"]).astype(f"M8[{unit}]"), [DAY, None]) for unit in ("D", "h", "m", "s", "ms", "us", "ns")),
     (np.array([DAY, "NaT"], "M8[ns]").repeat(2)[::2], [DAY, None]),
     (Order(day=date(2026, 1, 2), link="http://a.example/"), {"day": "2026-01-02", "link": "http://a.example/"}),
@@ -87,7 +116,7 @@ def test_a_value_is_the_same_alone_and_nested(value, expected):
         (pd.DataFrame({"a": [object()]}), "object has no JSON form"),
         ({(1, 2): 3}, "a tuple cannot be a key"),
         (pd.DataFrame([[1, 2]], columns=["a", "a"]), "DataFrame has two columns"),
-        (pd.Series([1, 2], ["a", "a"]), "Series has a label twice"),
+        (Table(["a"]), "a Table has no JSON form"),
         ((1 / number for number in (1, 0)), "generator"),
     ],
 )
