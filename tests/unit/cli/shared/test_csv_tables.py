@@ -24,9 +24,11 @@ def test_numbers_and_plain_text_are_unchanged() -> None:
     assert csv_text(["label"], [("-1",), ("-0.5",)]) == "label\n-1\n-0.5\n"
 
 
+def test_scripts_that_split_at_commas_get_identifiers_without_quotes() -> None:
+    assert csv_text(["a", "b", "c"], [("0042", "123456789012", "+4930")]) == "a,b,c\n0042,123456789012,'+4930\n"
+
+
 @pytest.mark.parametrize("identifier", ["0042", "038.9", "+4930123", "12e3", "12345678901234567"])
-def test_an_identifier_stays_a_text(identifier) -> None:
-    written = csv_text(["id", "count"], [(identifier, 42)])
-    assert [*csv.reader(written.splitlines()[1:], quoting=csv.QUOTE_NONNUMERIC)] == [[identifier, 42]]
+def test_an_identifier_stays_a_text_in_a_spreadsheet(identifier) -> None:
     _, (cell, count) = csv.reader(csv_text(["id", "count"], [(identifier, 42)], is_for_spreadsheet=True).splitlines())
     assert (cell, count, plain_cell(cell)) == (f'="{identifier}"', "42", identifier)

@@ -62,8 +62,9 @@ export function mount(root, site) {
   const showSteps = () => steps.replaceChildren(choice("Totals", [["day", "By day"], ["hour", "By hour"]], by, (chosen) => ((by = chosen), ask())));
   const joined = element("input", { type: "checkbox", id: "counts-sum", onchange: ask });
   const join = element("label", { title: "For a shop with several doors" }, joined, " Add up each site's lines");
-  const download = () => saveCsv(`counts-${by === "day" ? `${since.value}-to-${until.value}` : day.value}.csv`, COLUMNS, csvLines(answer));
-  const save = element("button", { type: "button", id: "counts-csv", onclick: download }, "Download CSV");
+  const download = (isForSpreadsheet) => saveCsv(`counts-${by === "day" ? `${since.value}-to-${until.value}` : day.value}.csv`, COLUMNS, csvLines(answer), isForSpreadsheet);
+  const save = element("button", { type: "button", id: "counts-csv", onclick: () => download(false) }, "Download CSV");
+  const saveSheet = element("button", { type: "button", onclick: () => download(true) }, "CSV for Excel");
   const [dates, status] = [element("div", { class: "bar" }), element("p", { class: "hint", role: "status" })];
   const warnings = element("div", { class: "count-warnings", role: "alert" });
   const summary = element("section", { class: "panel stack" });
@@ -71,13 +72,13 @@ export function mount(root, site) {
   const figures = choice("Metric", Object.entries(FIGURES), figure, (chosen) => ((figure = chosen), draw()));
   const key = element("p", { class: "hint" }, "Each site has its own local time. * and hatching: some of the time could not be counted.");
   const details = element("section", { class: "panel stack" }, element("div", { class: "bar" }, element("h2", {}, "By site"), figures), grid, key);
-  root.append(element("div", { class: "stack" }, element("div", { class: "bar" }, steps, dates, sites, shapes, join, save), warnings, summary, details, status));
+  root.append(element("div", { class: "stack" }, element("div", { class: "bar" }, steps, dates, sites, shapes, join, save, saveSheet), warnings, summary, details, status));
 
   function ask() {
     stop();
     answer = null;
     setChildren(dates, fields[by]);
-    summary.hidden = details.hidden = save.disabled = true;
+    summary.hidden = details.hidden = save.disabled = saveSheet.disabled = true;
     warnings.replaceChildren();
     const [first, last] = by === "day" ? [since.value, until.value] : [day.value, day.value];
     // A year that is being typed begins with zeros.
@@ -99,7 +100,7 @@ export function mount(root, site) {
     shapes.value = names.includes(chosen) ? chosen : names[0];
     offer(sites, sitesWith(answer, (part) => part.rows.length || part.is_left_out), "All sites");
     setChildren(warnings, omissions(answer).map((text) => element("p", {}, text)));
-    summary.hidden = details.hidden = shapes.hidden = save.disabled = !all.length;
+    summary.hidden = details.hidden = shapes.hidden = save.disabled = saveSheet.disabled = !all.length;
     if (!all.length) return setText(status, 'Nothing was counted then. A stream with events = "tracks" counts once its source has a line or a zone: draw one under Streams.');
     setText(status, answer.metered.length ? `${METERED}: ${someNames(answer.metered)}.` : "");
     const rows = all.filter((row) => [linesOf(row), shapeOf(row)].includes(shapes.value));

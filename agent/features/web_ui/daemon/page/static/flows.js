@@ -58,7 +58,9 @@ export function mount(root, site) {
   const count = (title) => [title, element("strong", {}, "–")];
   const tabs = [count("What left"), count("Refused"), count("No response"), count("Relayed")];
   const field = (control, title) => element("span", { class: "choose" }, element("label", { for: control.id }, title), control);
-  const save = element("button", { type: "button", onclick: () => told && (relayed.element.hidden ? saveFlows : saveRelayed)(told, whose || "all-sites") }, "Table as CSV");
+  const download = (isForSpreadsheet) => told && (relayed.element.hidden ? saveFlows : saveRelayed)(told, whose || "all-sites", isForSpreadsheet);
+  const save = element("button", { type: "button", onclick: () => download(false) }, "Table as CSV");
+  const saveSheet = element("button", { type: "button", onclick: () => download(true) }, "CSV for Excel");
   const saveLog = element("a", { class: "button for-admins", href: "data/flows/export", download: "" }, "Whole log");
   const cut = element("p", { class: "hint" });
   const details = element("details", { class: "long", ontoggle: () => fillTable() }, element("summary", {}, "Table"), flows.element, cut);
@@ -80,7 +82,7 @@ export function mount(root, site) {
       field(receiver, "To"),
       field(model, "What"),
       again,
-      element("span", { class: "actions" }, save, saveLog),
+      element("span", { class: "actions" }, save, saveSheet, saveLog),
     ),
     problem,
     element("div", { class: "bar" }, choice("Show", tabs.map((title, index) => [index, title]), 0, showTab), since),
@@ -294,21 +296,21 @@ function relays() {
  * The columns of `atoll audit report --relays-csv`.
  * @param {Together} answer
  */
-function saveRelayed(answer, name) {
+function saveRelayed(answer, name, isForSpreadsheet) {
   const keys = ["kind", "label", "relay", "relay_jurisdiction", "sender", "sender_jurisdiction", "receiver", "jurisdiction", "entries", "bytes", "unmeasured"];
   const rows = answer.relayed.map((row) => ({ ...row, receiver: row.name, label: isCarried(row) ? "unknown" : row.label.join(",") || "anywhere" }));
-  saveCsv(`relayed-${name}.csv`, keys.map((key) => key.replace("_", " ")), rows.map((row) => keys.map((key) => row[key])));
+  saveCsv(`relayed-${name}.csv`, keys.map((key) => key.replace("_", " ")), rows.map((row) => keys.map((key) => row[key])), isForSpreadsheet);
 }
 
 /**
  * The columns of `atoll audit report --csv`, what the data was, and who sent it.
  * @param {Together} answer
  */
-function saveFlows(answer, name) {
+function saveFlows(answer, name, isForSpreadsheet) {
   const titles = ["kind", "what", "label", "receiver", "jurisdiction", "entries", "bytes", "answered", "bytes back", "allowed", "sender"];
   const lines = answer.flows.map((row) => [
     row.kind, row.what, row.label.join(",") || "anywhere", row.site, row.jurisdiction, row.entries, row.bytes,
     row.kind === "forward" ? row.answered : "–", row.bytes_back, allowed(row)[1], row.from,
   ]);
-  saveCsv(`data-flows-${name}.csv`, titles, lines);
+  saveCsv(`data-flows-${name}.csv`, titles, lines, isForSpreadsheet);
 }

@@ -72,11 +72,12 @@ export function mount(root, site) {
     load();
   });
   const refresh = element("button", { class: "quiet", onclick: load }, "Refresh");
-  const save = element("button", { class: "quiet", onclick: () => download(shown) }, "Download CSV");
+  const save = element("button", { class: "quiet", onclick: () => download(shown, false) }, "Download CSV");
+  const saveSheet = element("button", { class: "quiet", onclick: () => download(shown, true) }, "CSV for Excel");
   const summary = element("p", { class: "hint", role: "status" });
   const problem = element("p", { class: "problem", role: "alert" });
   const result = element("div", { class: "stack" });
-  const bar = element("div", { class: "bar" }, labelled("Application", applications), labelled("Period", months), labelled("Time zone", zones), groups, refresh, save);
+  const bar = element("div", { class: "bar" }, labelled("Application", applications), labelled("Period", months), labelled("Time zone", zones), groups, refresh, save, saveSheet);
   root.append(element("div", { class: "stack" }, bar, summary, problem, result));
 
   // A report asks every site, also over metered links, so it is made only on request.
@@ -86,7 +87,7 @@ export function mount(root, site) {
     applications.value = site.item;
     localStorage.setItem("usage-zone", zones.value);
     const period = months.value.endsWith("day") ? { since: months.value, until: months.value, by: `${group},hour` } : { month: months.value, by: `${group},day` };
-    save.disabled = true;
+    save.disabled = saveSheet.disabled = true;
     result.replaceChildren();
     setText(summary, "Asking all sites …");
     setText(problem, "");
@@ -104,7 +105,7 @@ export function mount(root, site) {
   function show(report) {
     shown = report;
     const { rows } = report;
-    save.disabled = !rows.length;
+    save.disabled = saveSheet.disabled = !rows.length;
     setText(problem, gapsText(report));
     setText(summary, rows.length ? notesText(report) : "No requests were counted in this period.");
     if (!rows.length) return;
@@ -214,6 +215,6 @@ function listParts({ by: [group], targets }, parts, site) {
 }
 
 /** @param {Api.UsageReport} report */
-function download({ rows, since, until, is_complete }) {
-  saveCsv(`usage-${since}-to-${until}${is_complete ? "" : "-INCOMPLETE"}.csv`, Object.keys(rows[0]), rows.map(Object.values));
+function download({ rows, since, until, is_complete }, isForSpreadsheet) {
+  saveCsv(`usage-${since}-to-${until}${is_complete ? "" : "-INCOMPLETE"}.csv`, Object.keys(rows[0]), rows.map(Object.values), isForSpreadsheet);
 }
