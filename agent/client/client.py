@@ -2,6 +2,7 @@
 
 import argparse
 from collections.abc import Generator, Iterable, Mapping
+from contextlib import suppress
 from datetime import date
 from os import PathLike
 from pathlib import Path
@@ -22,8 +23,9 @@ from agent.client.nearest.trusted_hosts import TrustedHosts
 from agent.client.progress import Progress, warn
 from agent.drivers.system.extras import require
 from agent.drivers.system.feature_registry import require_feature
-from agent.foundation.errors import Unreachable, UsageError
+from agent.foundation.errors import Refused, Unreachable, UsageError
 from agent.foundation.loaded_classes import is_a
+from agent.logic.catalog.immutable_versions import HAS_OTHER_BYTES
 from agent.wire.answers.jobs import MeasuredRound
 
 if TYPE_CHECKING:
@@ -363,6 +365,28 @@ class Client:
         return path
 
     def _push_fitted(self, model: object, scratch: str, options: dict[str, Any]) -> str:
+        try:
+            return self._save_and_push(model, scratch, dict(options))
+        except Refused as error:
+            if HAS_OTHER_BYTES not in error.what:
+                raise
+            with suppress(UsageError):
+                return self._repeat_push_of_0_5(model, scratch, dict(options), error)
+            raise
+
+    def _repeat_push_of_0_5(self, model: object, scratch: str, options: dict[str, Any], refusal: Refused) -> str:
+        """The version exists, so this succeeds only if it is this model as release 0.5 has converted it."""
+        from agent.features.tables.cli.table_push import KEPT_FROM_0_5  # noqa: PLC0415
+
+        given = [name for name, value in options.items() if value is not None]
+        path, decision = _import_fitted_models().save_fitted(model, Path(scratch), options, is_as_of_0_5=True)
+        if decision.reason:  # the command has tried that for the library already
+            raise refusal
+        found = self._commands.run("model push", [path], options, scratch=scratch, client_options=given)
+        warn(KEPT_FROM_0_5)
+        return str(found["model"])
+
+    def _save_and_push(self, model: object, scratch: str, options: dict[str, Any]) -> str:
         given = [name for name, value in options.items() if value is not None]
         path, decision = _import_fitted_models().save_fitted(model, Path(scratch), options)
         from agent.features.tables.cli.table_push import describe_library, describe_unchecked  # noqa: PLC0415

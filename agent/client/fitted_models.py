@@ -3,6 +3,7 @@
 import warnings
 from collections.abc import Iterable, Mapping
 from copy import deepcopy
+from dataclasses import replace
 from importlib import import_module
 from os import PathLike
 from pathlib import Path
@@ -24,9 +25,11 @@ from agent.features.tables.workers.skops_import import import_skops
 from agent.foundation.errors import UsageError
 
 
-def save_fitted(model: Any, folder: Path, options: dict[str, Any]) -> tuple[Path, Decision]:
+def save_fitted(
+    model: Any, folder: Path, options: dict[str, Any], *, is_as_of_0_5: bool = False
+) -> tuple[Path, Decision]:
     """Check the model in this process, write it into the folder, and change the options to those for that file."""
-    stated = _read_options(options)
+    stated = replace(_read_options(options), is_as_of_0_5=is_as_of_0_5)
     sample = _take_rows(options)
     if sample is not None and sample.answers is None:
         with warnings.catch_warnings(action="ignore"):

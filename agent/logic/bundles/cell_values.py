@@ -2,7 +2,7 @@
 
 import re
 import unicodedata
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from decimal import Decimal, InvalidOperation
 
 MISSING = frozenset(("", "na", "n/a", "nan", "null", "none", "-", "--", "?", ".", r"\n", "#n/a", "#nv", "<na>"))
@@ -34,6 +34,18 @@ def plain(cells: str) -> str:
         # Unicode's compatibility forms leave minus sign and apostrophe as they are.
         cells = unicodedata.normalize("NFKC", cells).replace("\u2212", "-").replace("\u2019", "'")
     return cells.lower()
+
+
+def trim_label(label: str) -> str:
+    """Return a model's label as pushes of release 0.5 spelled it, and so as users' settings may have it."""
+    return composed(label).strip()
+
+
+def find_label(label: str, classes: Collection[str]) -> str | None:
+    """Return a model's label as a setting's ``classes`` spell it; None if they lack it."""
+    if label in classes:
+        return label
+    return trimmed if (trimmed := trim_label(label)) in classes else None
 
 
 class ClassNumbers:

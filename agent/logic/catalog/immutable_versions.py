@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from agent.foundation.errors import Refused
 from agent.wire.catalog_documents import Body, ModelVersion
 
+HAS_OTHER_BYTES = "is published already, with other bytes"
 _LAST_NUMBER = re.compile(r"(\d+)(\D*)$")
 _NAME_CHARS_MAX = 64
 
@@ -82,7 +83,7 @@ def require_same_content(bodies: Iterable[Body], known: Mapping[tuple[str, str],
 def content_differs(name: str, version: str, taken: Collection[str]) -> Refused:
     """Return the error for other content under a known version."""
     return Refused(
-        f"{name}:{version} is published already, with other bytes",
+        f"{name}:{version} {HAS_OTHER_BYTES}",
         why="the content of a version never changes: sites and applications rely on it",
         mend=f"publish it under the next free version: --version {next_free(version, taken)}",
     )

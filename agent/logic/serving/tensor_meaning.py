@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 import orjson
 
 from agent.foundation.frozen_struct import Struct
-from agent.logic.bundles.cell_values import OTHERS, composed
+from agent.logic.bundles.cell_values import OTHERS, trim_label
 from agent.logic.serving.model_signature import PLATFORM, Signature
 from agent.logic.serving.named.model_names import ModelNames, Term, names_of
 from agent.logic.serving.onnx.class_labels import labels_in
@@ -137,7 +137,7 @@ def _describe_outputs(names: ModelNames) -> _Facts:
 
 def _number_classes(classes: Sequence[str]) -> dict[int, str]:
     """Pushes of release 0.5 normalized the labels, so the same model must not seem to have other classes now."""
-    return {index: composed(label).strip() for index, label in enumerate(classes)}
+    return {index: trim_label(label) for index, label in enumerate(classes)}
 
 
 def _describe_classes(labels: Mapping[int, str], suffix: str = "") -> _Facts:

@@ -7,6 +7,7 @@ import numpy as np
 import onnx
 import pandas as pd
 import pytest
+import skops.io
 import torch
 import tritonclient.grpc as triton
 from daemon_cluster import that_met, wait_for
@@ -17,7 +18,8 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import OneHotEncoder
 
 from agent.client import Client
-from agent.foundation.errors import UsageError
+from agent.client.fitted_models import save_fitted
+from agent.foundation.errors import Refused, UsageError
 from tests.unit.workers.small_encoder import encoder_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.filterwarnings("ignore")]
@@ -160,3 +162,16 @@ def test_an_onnx_model_from_mlflow_takes_null_in_every_form(sites, tmp_path):
         assert post(sites[1], "/v2/models/gaps/ask", body).json() == [[True, False]]
     request = {"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, None]}]}
     assert post(sites[1], "/v2/models/gaps/infer", request).json()["outputs"][0]["data"] == [False, True]
+
+
+def test_a_push_of_release_0_5_can_be_repeated(sites, tmp_path):
+    rows = pd.DataFrame({"area": np.arange(30.0, 40)})
+    model = LinearRegression().fit(rows, 10 * rows.area)
+    client = Client(sites[0].config)
+    former, _ = save_fitted(model, tmp_path, {}, is_as_of_0_5=True)
+    client.push(former, "flat", version="1")
+    skops.io.dump(model, tmp_path / "flat.skops")
+    for given in model, tmp_path / "flat.skops":
+        assert client.push(given, "flat", version="1") == "flat:1"
+    with pytest.raises(Refused, match="with other bytes"):
+        client.push(LinearRegression().fit(rows, rows.area), "flat", version="1")

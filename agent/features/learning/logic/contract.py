@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from agent.features.learning.logic.labels import label_of, task_of
+from agent.logic.bundles.cell_values import find_label, trim_label
 from agent.logic.serving.model_answers import Form, Result
 from agent.logic.serving.predictions import DEPTH_MAX
 
@@ -45,7 +46,8 @@ def _of_tensors(old: Form, new: Form) -> Iterator[str]:
             yield f"it has no output {name!r:.60}"
         elif new.outputs[name] != datatype:
             yield f"its output {name!r:.60} is {new.outputs[name]} instead of {datatype}"
-    if old.classes and new.classes and old.classes != new.classes[: len(old.classes)]:
+    old_classes, new_classes = ([*map(trim_label, form.classes)] for form in (old, new))
+    if old_classes and new_classes and old_classes != new_classes[: len(old_classes)]:
         yield "it numbers its classes in another order, or lacks one"
     if old.units != new.units:
         yield "its output is on another scale"
@@ -63,8 +65,8 @@ def _of_values(old: Any, new: Any, path: tuple[str, ...], served: Result, candid
         may_lack = candidate.label not in (None, served.label) and (any(path) or bool(new.keys() & old.keys()))
         for key, value in old.items():
             shown = "..." if key.casefold() in served.form.cells else key
-            if key in new:
-                yield from _of_values(value, new[key], (*path, shown), served, candidate)
+            if (new_key := find_label(key, new)) is not None:
+                yield from _of_values(value, new[new_key], (*path, shown), served, candidate)
             elif not may_lack:
                 yield f"{where} lacks the key {shown!r:.60}"
     elif isinstance(old, list):

@@ -5,7 +5,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agent.features.streams.logic.answers import Period
-from agent.logic.bundles.cell_values import class_key
+from agent.logic.bundles.cell_values import class_key, find_label
 
 CLASS_CHARS_MAX: Final = 200
 """As long as a label may be. A model may answer with any text."""
@@ -30,7 +30,7 @@ class AlarmRule(NamedTuple):
 
     def is_alarm(self, name: str) -> bool:
         """As ``is_failure``, for the classes that the stream counts."""
-        return self.is_failure(name) and (not self.counted or name in self.counted)
+        return self.is_failure(name) and (not self.counted or find_label(name, self.counted) is not None)
 
 
 def class_in(answer: Any) -> str | None:

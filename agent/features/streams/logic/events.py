@@ -19,6 +19,7 @@ from agent.features.streams.logic.source_spec import LOOK_EVERY_S
 from agent.features.streams.logic.tracker import FRAMES_MIN, Track, Tracker, size_of
 from agent.features.streams.logic.windows import SENSORS_MAX
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.cell_values import find_label
 from agent.logic.serving.model_answers import SCORE_MIN, Box, Detection, Result, scaled
 
 Event: TypeAlias = dict[str, Any]
@@ -92,7 +93,7 @@ class EventMachine(ABC):
         return result.label is not None and result.confidence is not None and result.confidence < self.score_min
 
     def _is_other_class(self, result: Result) -> bool:
-        return bool(self.classes) and result.label is not None and result.label not in self.classes
+        return bool(self.classes) and result.label is not None and find_label(result.label, self.classes) is None
 
 
 class AllAnswers(EventMachine):

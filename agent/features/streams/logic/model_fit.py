@@ -5,6 +5,7 @@ from difflib import get_close_matches
 from typing import Final
 
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.cell_values import find_label, trim_label
 from agent.logic.serving.model_answers import Result, class_names
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.model_names import ModelNames, names_of
@@ -37,7 +38,8 @@ def check_fit(stream: Stream, signature: Signature) -> str:
         mend = "call it from a Python model that returns a few values"
         raise ModelMismatch(f"{model} returns only images, which events never hold", mend=mend)
     known = listed_classes(stream, signature)
-    if not known or not (unknown := [name for name in stream.classes if name not in known]):
+    spellings = {*known, *map(trim_label, known)}
+    if not known or not (unknown := [name for name in stream.classes if name not in spellings]):
         return ""
     nearest = get_close_matches(unknown[0].lower(), known, CLASSES_SHOWN, 0)
     what = f"{model} has no class {', '.join(map(repr, unknown[:CLASSES_SHOWN]))}"
@@ -85,7 +87,7 @@ class SeenClasses:
         if self._is_confirmed:
             return
         names = {found.label for found in result.detections or ()} if result.label is None else {result.label}
-        self._is_confirmed = not names.isdisjoint(self._wanted)
+        self._is_confirmed = any(find_label(name, self._wanted) is not None for name in names)
         if len(self.names) < LABELS_MAX:
             self.names |= {name[:LABEL_CHARS_MAX] for name in names}
         if result.label is None:

@@ -3,7 +3,8 @@
 import json
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ from agent.cli.bundles.wheel_targets import WheelTarget, sites, this_machine
 from agent.cli.models.code_bundling import open_blobs
 from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push
 from agent.cli.models.model_files import opened
+from agent.cli.models.push_documents import has_other_bytes
 from agent.cli.models.push_options import PushOptions
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import current_reporter, note
@@ -47,6 +49,10 @@ FIRST_WITH_SHARES: Final = Version("1.4")
 """Before this version of scikit-learn, the leaves of trees count rows. Later ones take the counts for probabilities."""
 USE_COMMAND: Final = "push it with the command: atoll model push FILE --name NAME"
 ONLY_INSTALLED: Final = "the web UI runs only the packages that are installed at this site"
+KEPT_FROM_0_5: Final = (
+    "atoll: this version stays as an earlier release has published it;"
+    " push it under a new version for the library's exact labels and digits"
+)
 PROVE_VERSION: Final = "give --wheels with that version, or --rows and --answers to check the installed one"
 
 
@@ -58,7 +64,20 @@ def _unwrap(options: PushOptions, stack: ExitStack) -> PushOptions:
 
 def _prepare(push: Push) -> PreparedModel:
     library, target = table_library(push.options.file), sites(is_login=push.client.is_login)
-    return push.stack.enter_context(prepare_table(push.options, library, may_run_code=push.may_run_code, target=target))
+    options = push.options
+    prepare = partial(prepare_table, options, library, may_run_code=push.may_run_code, target=target)
+
+    def is_refused(model: PreparedModel) -> bool:
+        return has_other_bytes(push.client, options, [file.digest() for file in model.files])
+
+    prepared = push.stack.enter_context(prepare())
+    if options.version is not None and is_refused(prepared):
+        with suppress(UsageError):
+            former = push.stack.enter_context(prepare(is_as_of_0_5=True))
+            if not is_refused(former):
+                note(KEPT_FROM_0_5)
+                return former
+    return prepared
 
 
 def read_missing(given: Any) -> float | None:
@@ -90,11 +109,17 @@ def describe_unchecked(unchecked: Sequence[str]) -> str:
 
 @contextmanager
 def prepare_table(
-    options: PushOptions, library: str, *, may_run_code: bool = True, target: WheelTarget | None = None
+    options: PushOptions,
+    library: str,
+    *,
+    may_run_code: bool = True,
+    target: WheelTarget | None = None,
+    is_as_of_0_5: bool = False,
 ) -> Iterator[PreparedModel]:
     """Check the file, say how it is served, and open what is to be published.
 
-    Without ``may_run_code``, it runs only the packages that are installed here.
+    Without ``may_run_code``, it runs only the packages that are installed here. For ``is_as_of_0_5``, see
+    ``TableOptions``.
 
     Raises:
         UsageError: sites would not answer as the library that saved it does.
@@ -103,14 +128,23 @@ def prepare_table(
     if own.answers and not own.rows:
         raise UsageError("--answers needs --rows", mend="give the rows that these are the predictions for")
     with ExitStack() as stack:
-        yield _Preparation(options, library, target, stack, may_run_code=may_run_code).prepare()
+        yield _Preparation(
+            options, library, target, stack, may_run_code=may_run_code, is_as_of_0_5=is_as_of_0_5
+        ).prepare()
 
 
 class _Preparation:
     """The steps of ``prepare_table``."""
 
     def __init__(
-        self, options: PushOptions, library: str, target: WheelTarget | None, stack: ExitStack, *, may_run_code: bool
+        self,
+        options: PushOptions,
+        library: str,
+        target: WheelTarget | None,
+        stack: ExitStack,
+        *,
+        may_run_code: bool,
+        is_as_of_0_5: bool,
     ) -> None:
         self._options = options
         self._own = options.get(TablePushOptions)
@@ -119,6 +153,7 @@ class _Preparation:
         self._stack = stack
         self._what = f"{options.file} cannot be served"
         self._may_run_code = may_run_code
+        self._is_as_of_0_5 = is_as_of_0_5
         self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="atoll-")))
         provenance = read_provenance(options.file, library)
         self._types = provenance.types
@@ -141,7 +176,8 @@ class _Preparation:
             blobs = self._stack.enter_context(open_blobs(self._bundle, self._wheels or self._lock_wheels(), fitted))
             prepared = PreparedModel(LIBRARY, blobs, facts=result | {"has_code": self._bundle.has_code})
             report += describe_library(prepared.facts)
-        if self._options.client_options is None:  # otherwise the client has checked the model, and reports that
+        is_reported = self._is_as_of_0_5 or self._options.client_options is not None  # by a first check or the client
+        if not is_reported:
             current_reporter().finding("\n".join(map(clean, report)))
             if result["unchecked"]:
                 note(clean(describe_unchecked(result["unchecked"])))
@@ -214,6 +250,7 @@ class _Preparation:
         stated = {name: getattr(own, name) for name in ("columns", "classes", "target", "types", "runtime")}
         stated = {name: value for name, value in stated.items() if value}
         stated |= {"categories": dict(own.categories or ()), "missing": read_missing(own.missing)}
+        stated["is_as_of_0_5"] = self._is_as_of_0_5
         order: dict[str, Any] = {"options": stated, "is_from_newer_xgboost": is_from_newer_xgboost}
         for name, path in (("rows", own.rows), ("answers", own.answers), ("packages", packages)):
             order[name] = str(path.resolve()) if path else ""

@@ -8,8 +8,9 @@ from typing import Any
 import numpy as np
 import orjson
 
-from agent.features.tables.workers.columns import class_name
+from agent.features.tables.workers.columns import class_name, trim_names
 from agent.features.tables.workers.naming import rename
+from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.predictor import Answers, Predictor
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.named.model_names import BOOLEAN, INTEGER, NUMBER, Column, Entry, ModelNames, Prediction, Term
@@ -85,15 +86,18 @@ def write_labels(names: ModelNames, classes: Sequence[str]) -> dict[str, str]:
 
 
 def are_text_labels(labels: Sequence[object], names: Sequence[str]) -> bool:
-    """Whether the names of the classes are the library's own labels, so that a client must not make 1 of "1"."""
-    return all(isinstance(label, str) for label in labels) and [*labels] == [*names]
+    """Whether the names of the classes are the library's own texts, which a client could take for another type.
+
+    Other models need no such note, and so keep the bytes that release 0.5 has published.
+    """
+    is_ambiguous = any(not isinstance(_parse_label(name.capitalize()), str) for name in names)
+    return is_ambiguous and all(isinstance(label, str) for label in labels) and [*labels] == [*names]
 
 
-def choose_form(
-    predictor: Predictor, answers: Answers, given: Sequence[str], target: str, *, has_rows: bool
-) -> AnswerForm:
-    """Return the form for a model that has given these answers; ``given``: the user's names for its classes."""
-    own = [[*map(class_name, labels)] for labels in predictor.classes]
+def choose_form(predictor: Predictor, answers: Answers, options: TableOptions, *, has_rows: bool) -> AnswerForm:
+    """Return the form for a model that has given these answers."""
+    given, target = options.classes, options.target
+    own = [trim_names(labels) if options.is_as_of_0_5 else [*map(class_name, labels)] for labels in predictor.classes]
     if not own:
         rename("classes", [], given)
     classes = [rename("classes", names, given) for names in own]
@@ -108,7 +112,7 @@ def choose_form(
     width = answers.numbers.shape[1]
     has_class_outputs = bool(classes) and not is_told
     has_text_labels = keeps_type and bool(classes) and not class_type
-    if classes and not keeps_type:
+    if classes and not keeps_type and not options.is_as_of_0_5:
         has_text_labels = are_text_labels(predictor.classes[0], classes[0])
     return AnswerForm(
         classes, class_type, width, answers.numbers.dtype.name, has_class_outputs, column_name(target), has_text_labels

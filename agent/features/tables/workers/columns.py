@@ -1,6 +1,6 @@
 """The columns of a model, with what the conversion finds out about them."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from numbers import Real
 from typing import Any, Final
@@ -9,7 +9,7 @@ import numpy as np
 import pandas as pd
 
 from agent.foundation.errors import UsageError
-from agent.logic.bundles.cell_values import OTHERS
+from agent.logic.bundles.cell_values import OTHERS, trim_label
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.named.model_names import CLASS, NUMBER, TEXT, Column, Term
 from agent.logic.serving.named.rows import Row
@@ -94,6 +94,11 @@ def class_name(value: Any) -> str:
         return ""
     is_whole = isinstance(value, float | np.floating) and float(value).is_integer()
     return str(int(value) if is_whole else value)
+
+
+def trim_names(values: Iterable[Any]) -> list[str]:
+    """Return categories or classes as the command line and release 0.5 spell them."""
+    return [trim_label(class_name(value)) for value in values]
 
 
 def named_categories(values: Sequence[Any], column: str, missing: Any = np.nan) -> dict[str, Any]:

@@ -79,7 +79,7 @@ class Original:
 
 
 def compare(
-    original: Original, content: bytes, names: ModelNames, random: np.random.Generator
+    original: Original, content: bytes, names: ModelNames, random: np.random.Generator, *, checks_digits: bool = True
 ) -> tuple[str, list[dict[str, Any]]]:
     """Return a line on how well the two agree, and the rows; raise ``UsageError`` if any row gets another answer."""
     reader = RowReader(names)
@@ -96,7 +96,7 @@ def compare(
         of_our_class = theirs[every_row, our_classes]
         of_their_class = theirs[every_row, original.classes(rows)]
         is_right &= abs(of_our_class - of_their_class) <= DIFFERENCE_MAX
-    else:
+    elif checks_digits:
         _check_digits(ours, theirs, keeps_digits=names.keeps_digits)
     if not is_right.all():
         wrong = is_right.argmin()

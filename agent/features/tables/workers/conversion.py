@@ -1,7 +1,7 @@
 """Converts a fitted model of tables. It needs no file, site or command line."""
 
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import cycle
 from typing import Any
@@ -10,7 +10,7 @@ import numpy as np
 from onnx import TensorProto, helper
 
 from agent.features.tables.workers.answer_form import are_text_labels, write_labels
-from agent.features.tables.workers.columns import INPUT, TableColumn, class_name, frame_of
+from agent.features.tables.workers.columns import INPUT, TableColumn, class_name, frame_of, trim_names
 from agent.features.tables.workers.comparison import Original, compare, outputs_of
 from agent.features.tables.workers.estimators import scores_of
 from agent.features.tables.workers.graph import Feature, Graph, Scores, Table
@@ -18,7 +18,6 @@ from agent.features.tables.workers.layout import Layout
 from agent.features.tables.workers.naming import TOO_WIDE, name_columns, rename
 from agent.features.tables.workers.preprocessing import treats_columns_alike
 from agent.foundation.errors import UsageError
-from agent.logic.bundles.cell_values import composed
 from agent.logic.bundles.column_kinds import column_name, listed_columns
 from agent.logic.serving.named.model_names import (
     NOTE,
@@ -65,6 +64,7 @@ def convert(
     target: str = "",
     layout: Layout | None = None,
     seed: int = 0,
+    is_as_of_0_5: bool = False,
 ) -> ConvertedModel:
     """Convert a model, and compare the result with it.
 
@@ -76,6 +76,7 @@ def convert(
         target: the column that it predicts, which is the key of a regressor's answer.
         layout: how the library would serve it. The types of its answers then replace text and float32.
         seed: for the rows of the comparison.
+        is_as_of_0_5: see ``TableOptions``.
 
     Raises:
         UsageError: sites would not answer as the model does, or the names do not fit it.
@@ -87,7 +88,7 @@ def convert(
         scores = scores_of(graph, table, model, lambda: frame_of(found, [_usual_row(found)], labels))
         for column in found:
             column.keep_as_number()
-            if _trim(column.categories)[: len(column.stated)] != _trim(column.stated):
+            if trim_names(column.categories)[: len(column.stated)] != trim_names(column.stated):
                 own = ",".join(column.categories)[:200] or "none"
                 raise UsageError(
                     f"--categories does not fit {column.name!r}", mend=f"leave it out; the model has {own}"
@@ -99,27 +100,24 @@ def convert(
         for column, is_so in zip(numbers, cycle(original.accepts([_usual_row(found, gap) for gap in gaps]))):
             column.may_be_missing = is_so
         own_labels = [*getattr(model, "classes_", range(width))] if scores.is_classifier else []
-        classes = rename("classes", [*map(class_name, own_labels)], classes)
+        own_classes = trim_names(own_labels) if is_as_of_0_5 else [*map(class_name, own_labels)]
+        classes = rename("classes", own_classes, classes)
         names = _names(found, scores, (*classes,), column_name(target), width)
         if words := sum(len(column.words) for column in found):
             names = replace(names, terms={**names.terms, **graph.texts}, rows_max=max(1, WORD_COUNTS_MAX // words))
         if layout is not None:
             names = layout.add_types(names)
-        elif scores.is_classifier:
+        elif scores.is_classifier and not is_as_of_0_5:
             names = replace(names, has_text_labels=are_text_labels(own_labels, classes))
-        else:
+        elif not is_as_of_0_5:
             names = replace(names, keeps_value_digits=original.extrapolates())
         content = _file(graph, scores, names, classes, width)
-        agreement, records = compare(original, content, names, np.random.default_rng(seed))
+        random = np.random.default_rng(seed)
+        agreement, records = compare(original, content, names, random, checks_digits=not is_as_of_0_5)
     taken = listed_columns([column.name for column in found if column.is_read])
     taken = taken if fits(packed(names.written())) else f"only lists of {len(found)} numbers, because {TOO_WIDE}"
     report = [f"the model takes {taken}", *graph.remarks, agreement]
     return ConvertedModel(content, report, names, records, graph.rounding_steps)
-
-
-def _trim(categories: Iterable[Any]) -> list[str]:
-    """The command line drops the spaces around a category."""
-    return [composed(class_name(category)).strip() for category in categories]
 
 
 def _usual_row(columns: Sequence[TableColumn], gap: TableColumn | None = None) -> list[Any]:

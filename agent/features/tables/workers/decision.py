@@ -112,7 +112,13 @@ def _convert(model: Any, checked: CheckedModel | None, options: TableOptions) ->
         categories |= {column.name: column.categories for column in inputs if column.dtype in (CATEGORY, CODES)}
         layout = checked.layout
     converted = convert(
-        model, columns=columns, classes=options.classes, categories=categories, target=options.target, layout=layout
+        model,
+        columns=columns,
+        classes=options.classes,
+        categories=categories,
+        target=options.target,
+        layout=layout,
+        is_as_of_0_5=options.is_as_of_0_5,
     )
     # A tree's threshold often equals a usual value, such as 31 between 30 and 32. Then the last bit picks the branch.
     if converted.rounding_steps and options.runtime != ONNX and (has_trees(model) or checked is not None):

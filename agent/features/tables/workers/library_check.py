@@ -105,7 +105,7 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
         answers = predictor.answer(decode_records(form, records))
     if column_name(options.target) in [column.name for column in form.name_inputs().columns]:
         raise UsageError(f"the model reads {options.target!r}", mend="give --target the column that it predicts")
-    answer_form = choose_form(predictor, answers, options.classes, options.target, has_rows=sample is not None)
+    answer_form = choose_form(predictor, answers, options, has_rows=sample is not None)
 
     if sample is not None and sample.answers is not None:
         check_class_order(sample.answer_names, options.classes)

@@ -15,3 +15,5 @@ class TableOptions:
     types: Sequence[str] = ()
     missing: float | None = None
     runtime: str = ""
+    is_as_of_0_5: bool = False
+    """No option of the command. It gives the files of release 0.5, to recognize a version that was pushed with it."""

@@ -6,11 +6,12 @@ only if all answers agree with it.
 
 import math
 from base64 import b64encode
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.cell_values import find_label
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.inheritance import contract as meanings
 from agent.logic.serving.inheritance.contract import Contract, Tensor
@@ -108,7 +109,7 @@ class Probe:
         values = [value for value in values if value is not None]
         if {*map(type, values)} != {dict}:
             return self._meaning(values, key, may_be_class=is_only or key in ("class", "label", *self._targets))
-        if all(value.keys() <= {*self._classes} and _are_probabilities([*value.values()]) for value in values):
+        if all(self._are_classes(value) and _are_probabilities([*value.values()]) for value in values):
             return meanings.PROBABILITIES
         keys = dict.fromkeys(name for value in values for name in value)
         return {
@@ -116,10 +117,13 @@ class Probe:
             for name in keys
         }
 
+    def _are_classes(self, labels: Iterable[str]) -> bool:
+        return all(find_label(label, self._classes) is not None for label in labels)
+
     def _meaning(self, values: Sequence[Any], key: str, *, may_be_class: bool) -> str:
         types = {*map(type, values)}
         numbers = {*map(whole_number, self._classes)}
-        if types == {str} and {*values} <= {*self._classes}:
+        if types == {str} and self._are_classes(values):
             return meanings.CLASS
         if may_be_class and types == {bool} and numbers == {0, 1}:
             return AS_BOOLEAN
@@ -147,7 +151,7 @@ class Probe:
     def _order(self) -> list[str]:
         """Return the classes in the order of the scores; none if that would be a guess."""
         if labels := labels_in(dict(self._signature.notes)):
-            return [labels[at] for at in sorted(labels)]
+            return [find_label(labels[at], self._classes) or labels[at] for at in sorted(labels)]
         numbers = {*map(whole_number, self._classes)}
         is_of_scikit_learn = [spec.name for spec in self._signature.outputs] == ["label", "probabilities"]
         if is_of_scikit_learn or numbers == {*range(len(numbers))}:

@@ -36,6 +36,7 @@ def trained(prediction, columns=("x_0", "x_1")):
     ("old", "new", "told"),
     [
         ({"ill": "yes"}, {"ill": "no"}, ""),
+        ({"p": {" a": 0.5}}, {"p": {"a": 0.5}}, ""),
         ({"price": 3}, {"price": 3.5}, ""),
         ({"class": "a"}, {"class": "new", "score": 0.5}, ""),
         ({"class": "a", "reason": "late"}, {"class": "b"}, ""),
@@ -69,6 +70,7 @@ def test_the_number_of_boxes_is_free_but_not_their_form():
     [
         (trained(Prediction(0, ("a", "b"))), SCORES, ""),
         (labelled("a", "b", "c"), [[0.2, 0.3, 0.5]], ""),
+        (labelled(" a", " b"), SCORES, ""),
         (labelled("b", "a"), SCORES, "classes in another order"),
         (trained(Prediction(0, ("b", "a"))), SCORES, "classes in another order"),
         (trained(Prediction(0, ("a", "b")), ("x_1", "x_0")), SCORES, "'x_1' in place of 'x_0'"),

@@ -2,6 +2,8 @@
 
 import pytest
 
+from agent.features.streams.logic.device_alarms import AlarmRule
+from agent.features.streams.logic.events import AllAnswers
 from agent.features.streams.logic.model_fit import ANSWERS_MIN, ModelMismatch, SeenClasses, check_fit
 from agent.logic.serving.model_answers import Detection, Result
 from agent.logic.serving.model_signature import Signature
@@ -46,3 +48,12 @@ def test_a_model_without_a_list_is_judged_by_its_answers(wanted, result, is_doub
     assert seen.are_doubtful(1) == is_doubtful
     seen.add(Result(label=wanted))
     assert not seen.are_doubtful(1)
+
+
+@pytest.mark.parametrize(("label", "setting"), [(" >50K", ">50K"), ("cafe\u0301", "caf\xe9"), (" a", " a")])
+def test_classes_may_spell_a_label_as_release_0_5_did(label, setting):
+    assert checked((NOTE, ModelNames(prediction=Prediction(0, ("no", label))).written()), classes=(setting,)) == ""
+    assert AlarmRule(("no",), (setting,)).is_alarm(label)
+    assert AllAnswers(classes=(setting,)).step(Result(label=label, value=label), 0) == AllAnswers().step(
+        Result(label=label, value=label), 0
+    )

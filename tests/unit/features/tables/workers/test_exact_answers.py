@@ -9,6 +9,8 @@ from sklearn import ensemble, linear_model, tree
 
 from agent.client import frames
 from agent.client.fitted_models import save_fitted
+from agent.features.tables.workers.decision import decide
+from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.saved_models import load
 from agent.foundation.errors import UsageError
 from agent.logic.serving.named.model_names import names_of
@@ -75,6 +77,16 @@ def test_a_label_is_the_text_that_the_library_has(labels, options):
     has_text_labels = names_of(served.signature).has_text_labels
     frame = frames.answers([frames.of_answers(answers)], NUMBERS.index, has_text_labels=has_text_labels)
     assert frame["class"].tolist() == model.predict(NUMBERS).tolist()
+
+
+@pytest.mark.parametrize("runtime", ["onnx", "library"])
+def test_ordinary_labels_give_the_file_of_release_0_5(runtime):
+    def make_file(labels, **options):
+        model = linear_model.LogisticRegression().fit(NUMBERS, np.array(labels)[GRADE])
+        return decide(model, None, TableOptions(runtime=runtime, **options)).content
+
+    assert make_file(["a", "b", "c"]) == make_file(["a", "b", "c"], is_as_of_0_5=True)
+    assert b'["a","b","c"]' in make_file([" a", " b", " c"], is_as_of_0_5=True).replace(b", ", b",")
 
 
 def test_tensors_mean_the_same_as_when_labels_lost_their_spaces():

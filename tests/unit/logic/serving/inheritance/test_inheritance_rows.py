@@ -60,6 +60,8 @@ def ask(names, body, outputs=([0.25, 0.75],)):
         ({"result": {"verdict": "ok", "confidence": 1}}, {"result": {"verdict": "fraud", "confidence": 0.75}}),
         ({"ok": 0.9, "fraud": 0.1}, {"ok": 0.25, "fraud": 0.75}),
         ("ok", "fraud"),
+        ({"verdict": " ok"}, {"verdict": "fraud"}),
+        ({" ok": 0.9, " fraud": 0.1}, {"ok": 0.25, "fraud": 0.75}),
     ],
 )
 def test_a_classifier_answers_with_the_keys_of_the_function(served, wanted):
