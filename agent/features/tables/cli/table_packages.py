@@ -17,6 +17,7 @@ from agent.cli.models.code_bundling import ADVICE, read_needs
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
 from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.system.installed_packages import version_of, wheel_tags
+from agent.drivers.system.platforms import IS_LINUX
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import REQUIREMENTS, CodeBundle, SourceFile, parse_bundle
 from agent.logic.bundles.fitted_files import TRUSTED_TYPES_FILE
@@ -119,7 +120,9 @@ def pin_packages(names: Sequence[str]) -> list[str]:
 
 
 def needs_of_this_machine(needs: Sequence[str]) -> list[str]:
-    """Return the needs of sites as macOS and Windows can fulfil them: XGBoost's build for CPUs is not made for Macs."""
+    """Return the needs of sites as this machine can fulfil them: XGBoost's build for CPUs is not made for Macs."""
+    if IS_LINUX:
+        return [*needs]
     return [re.sub("^xgboost-cpu", "xgboost", need) for need in needs]
 
 

@@ -23,7 +23,6 @@ from agent.drivers.model_files.table_file_detection import table_library
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.drivers.system.installed_packages import version_of
-from agent.drivers.system.platforms import IS_LINUX
 from agent.features.tables.cli.mlflow_folder import is_mlflow_folder, unwrap_mlflow
 from agent.features.tables.cli.table_files import read_provenance
 from agent.features.tables.cli.table_options import TablePushOptions, list_lasting_options, must_repeat
@@ -221,7 +220,7 @@ class _Preparation:
 
     def _unpack_packages(self, of_sites: LockedWheels) -> Path:
         """Return a folder with the packages that this machine lacks."""
-        if IS_LINUX:
+        if (self._target or sites()) == this_machine():
             return unpack_others(self._bundle.needs, of_sites)
         needs = needs_of_this_machine(self._bundle.needs)
         with locked_wheels(needs, self._options.wheels, is_library=True, target=this_machine()) as wheels:

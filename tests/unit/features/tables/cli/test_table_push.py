@@ -1,12 +1,18 @@
 """Files that are no model of tables, are damaged, or come from a version that is not available."""
 
 import json
+import zipfile
+from dataclasses import replace
+from importlib.metadata import version
 
 import numpy as np
 import pytest
 import xgboost
+from packaging.tags import Tag
 
 from agent.cli import parser
+from agent.cli.bundles.wheel_locking import locked_wheels
+from agent.cli.bundles.wheel_targets import this_machine
 from agent.cli.models.formats import onnx
 from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.model_files import opened
@@ -82,3 +88,30 @@ def test_a_damaged_file_is_refused(content, reason, tmp_path):
     args = parse(path)
     with pytest.raises(UsageError, match=reason), prepare_table(args, table_library(path)):
         pass
+
+
+def write_wheel(folder, name, number, tag="py3-none-any"):
+    stem = f"{name.replace('-', '_')}-{number}"
+    with zipfile.ZipFile(folder / f"{stem}-{tag}.whl", "w") as wheel:
+        wheel.writestr(f"{stem}.dist-info/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {number}\n")
+        wheel.writestr(f"{stem}.dist-info/WHEEL", f"Wheel-Version: 1.0\nTag: {tag}\n")
+
+
+def test_the_check_gets_wheels_for_this_python_if_the_sites_have_another(tmp_path, monkeypatch, capsys):
+    of_sites = Tag("cp399", "cp399", "linux_x86_64")
+
+    def fetch(needs, _, *, is_library, target):
+        """Like pip, it gives only the wheels for one Python."""
+        folder = tmp_path / ("sites" if of_sites in target.tags else "laptop")
+        folder.mkdir()
+        write_wheel(folder, "xgboost-cpu", "99.0.0", of_sites if of_sites in target.tags else "py3-none-any")
+        for name in "numpy", "pandas", "scipy":
+            write_wheel(folder, name, version(name))
+        return locked_wheels(needs, folder, is_library=is_library, target=target)
+
+    monkeypatch.setattr("agent.features.tables.cli.table_push.locked_wheels", fetch)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    path = tmp_path / "model.json"
+    path.write_text(json.dumps(json.loads(fit_booster().save_raw("json")) | {"version": [99, 0, 0]}))
+    with prepare_table(parse(path), "xgboost", target=replace(this_machine(), tags=frozenset([of_sites]))):
+        assert "trying the installed packages instead" not in capsys.readouterr().err
