@@ -16,6 +16,7 @@ from sklearn.compose import make_column_transformer
 from sklearn.linear_model import LinearRegression
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import OneHotEncoder
+from sklearn.tree import DecisionTreeClassifier
 
 from agent.client import Client
 from agent.client.fitted_models import save_fitted
@@ -166,7 +167,7 @@ def test_an_onnx_model_from_mlflow_takes_null_in_every_form(sites, tmp_path):
 
 def test_a_push_of_release_0_5_can_be_repeated(sites, tmp_path):
     rows = pd.DataFrame({"area": np.arange(30.0, 40)})
-    model = LinearRegression().fit(rows, 10 * rows.area)
+    model = DecisionTreeClassifier(random_state=0).fit(rows, [" small"] * 5 + [" large"] * 5)
     client = Client(sites[0].config)
     former, _ = save_fitted(model, tmp_path, {}, is_as_of_0_5=True)
     client.push(former, "flat", version="1")

@@ -79,7 +79,7 @@ class Original:
 
 
 def compare(
-    original: Original, content: bytes, names: ModelNames, random: np.random.Generator, *, checks_digits: bool = True
+    original: Original, content: bytes, names: ModelNames, random: np.random.Generator, *, checks_units: bool = True
 ) -> tuple[str, list[dict[str, Any]]]:
     """Return a line on how well the two agree, and the rows; raise ``UsageError`` if any row gets another answer."""
     reader = RowReader(names)
@@ -96,8 +96,8 @@ def compare(
         of_our_class = theirs[every_row, our_classes]
         of_their_class = theirs[every_row, original.classes(rows)]
         is_right &= abs(of_our_class - of_their_class) <= DIFFERENCE_MAX
-    elif checks_digits:
-        _check_digits(ours, theirs, keeps_digits=names.keeps_digits)
+    else:
+        _check_digits(ours, theirs, keeps_digits=names.keeps_digits, checks_units=checks_units)
     if not is_right.all():
         wrong = is_right.argmin()
         raise UsageError(
@@ -107,16 +107,16 @@ def compare(
     return f"it predicts {len(rows)} made-up rows as the original does, within {differences.max():.0e}", records
 
 
-def _check_digits(ours: Any, theirs: Any, *, keeps_digits: bool) -> None:
+def _check_digits(ours: Any, theirs: Any, *, keeps_digits: bool, checks_units: bool) -> None:
     """Refuse values such as times, whose differences lie in the digits that float32 lacks."""
-    if not keeps_digits:  # at least older sites answer with these digits
+    if not keeps_digits:  # sites answer with these digits
         ours = np.char.mod(f"%.{DIGITS}g", ours).astype(np.float32)
     spread = np.ptp(theirs, axis=0)
     size = abs(theirs).min(axis=0)
     rounding = abs(theirs.astype(ours.dtype) - theirs).max(axis=0)
     error = abs(ours - theirs).max(axis=0)
     # Far from zero, as times are, an error can be a tiny share of the value and still be minutes.
-    loses_units = (size > spread) & (error >= np.maximum(1, FLOAT64_ROUNDING * size))
+    loses_units = checks_units & (size > spread) & (error >= np.maximum(1, FLOAT64_ROUNDING * size))
     if ((rounding > DIFFERENCE_MAX * spread) | loses_units)[spread > 0].any():
         raise UsageError("its predictions need more digits than float32 has")
 

@@ -259,8 +259,7 @@ class NamedInput:
             scores, count = self._read_scores(body, json_bytes)
             if not count:
                 return {}, 0
-            keeps_digits = self.names.keeps_digits or self.names.keeps_value_digits
-            answers = named_answers(self.names.prediction, scores, count, keeps_digits=keeps_digits)
+            answers = named_answers(self.names.prediction, scores, count, keeps_digits=self.names.keeps_digits)
             return type_classes(self.names, answers), count
         found = read_json(plain_response(body, json_bytes, self.signature).body)
         outputs = [*found.values()] if isinstance(found, dict) else [found]

@@ -180,8 +180,6 @@ class ModelNames:
     """``INTEGER``, ``NUMBER`` or ``BOOLEAN`` if the answered class has that type; otherwise it is a text."""
     keeps_digits: bool = False
     """The numbers of an answer are not rounded to the digits of float32."""
-    keeps_value_digits: bool = False
-    """As ``keeps_digits``, for a regressor that is not ``is_strict``. Release 0.5 does not know it, and rounds."""
     has_text_labels: bool = False
     """The library's own labels are texts, even if they look like numbers."""
     mixes_rows: bool = False
@@ -317,7 +315,6 @@ def read_names(note: str) -> ModelNames | None:
             int(found.get("rows_max", 0)),
             class_type=str(found.get("class_type", "")),
             keeps_digits=bool(found.get("keeps_digits")),
-            keeps_value_digits=bool(found.get("keeps_value_digits")),
             has_text_labels=bool(found.get("has_text_labels")),
             mixes_rows=bool(found.get("mixes_rows")),
         )

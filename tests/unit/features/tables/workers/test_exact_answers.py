@@ -24,12 +24,19 @@ NOW = 1.76e9
 YEAR_S = 365 * 86400
 
 
-def test_a_model_that_does_not_show_how_large_its_values_are_keeps_all_digits_and_needs_no_library():
+@pytest.mark.parametrize("offset", [0, 5e7])
+def test_a_linear_model_without_rows_has_the_one_float32_output_of_release_0_5(offset):
+    model = linear_model.LinearRegression().fit(NUMBERS, offset + 1e4 * NUMBERS.age)
+    served = push(model)
+    assert [(output.name, output.datatype.name) for output in served.signature.outputs] == [("value", "FP32")]
+    assert served.decision.content == decide(model, None, TableOptions(is_as_of_0_5=True)).content
+
+
+@pytest.mark.parametrize("has_rows", [True, False])
+def test_a_linear_model_keeps_all_digits_with_rows_or_with_its_library(has_rows):
     rows = NUMBERS.assign(left_at=NOW + 400 * np.arange(len(NUMBERS)))
     model = linear_model.LinearRegression().fit(rows, rows.left_at + 90 * rows.age)
-    served = push(model)
-    assert served.decision.runtime == "onnx"
-    assert not names_of(served.signature).is_strict
+    served = push(model, rows=rows) if has_rows else push(model, runtime="library")
     assert [answer["value"] for answer in served.ask(rows)] == pytest.approx(model.predict(rows), abs=1e-3, rel=0)
 
 
