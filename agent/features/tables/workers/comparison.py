@@ -26,6 +26,8 @@ LANDMARK_MAX: Final = 1e30
 """Larger thresholds only separate missing values from all others."""
 FAR: Final = (1e24, 1e30)
 """Beyond the thresholds of any tree, and within the range of float32."""
+TIME_MIN: Final = 1e9
+"""Seconds since 1970 are above it. Smaller values, such as prices, keep the float32 that their clients expect."""
 FLOAT64_ROUNDING: Final = 1e-12
 """What another order of the same operations may change, relative to a value's size."""
 ODD_WORDS: Final = ("Größe", "CAFÉ", "cafe\u0301", "İ", "ΟΔΟΣ", "東京", "😀", "x", "it's", "a_1", "m²", "the")
@@ -116,7 +118,9 @@ def _check_digits(ours: Any, theirs: Any, *, keeps_digits: bool, checks_units: b
     rounding = abs(theirs.astype(ours.dtype) - theirs).max(axis=0)
     error = abs(ours - theirs).max(axis=0)
     # Far from zero, as times are, an error can be a tiny share of the value and still be minutes.
-    loses_units = checks_units & (size > spread) & (error >= np.maximum(1, FLOAT64_ROUNDING * size))
+    loses_units = (
+        checks_units & (size > np.maximum(spread, TIME_MIN)) & (error >= np.maximum(1, FLOAT64_ROUNDING * size))
+    )
     if ((rounding > DIFFERENCE_MAX * spread) | loses_units)[spread > 0].any():
         raise UsageError("its predictions need more digits than float32 has")
 

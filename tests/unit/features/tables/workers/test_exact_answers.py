@@ -48,9 +48,9 @@ def test_trees_that_predict_the_times_of_a_whole_year_keep_their_seconds(model):
     np.testing.assert_array_equal(values.astype(wanted.dtype), wanted)
 
 
-@pytest.mark.parametrize("scale", [1, 1e7])
-def test_trees_that_predict_amounts_are_still_converted_to_float32(scale):
-    served = push(ensemble.GradientBoostingRegressor(n_estimators=30).fit(NUMBERS, scale * AMOUNT))
+@pytest.mark.parametrize(("base", "scale"), [(0, 1), (0, 1e7), (5e7, 1e6)])
+def test_trees_that_predict_amounts_are_still_converted_to_float32(base, scale):
+    served = push(ensemble.GradientBoostingRegressor(n_estimators=30).fit(NUMBERS, base + scale * AMOUNT))
     assert (served.decision.runtime, served.signature.outputs[0].datatype.name) == ("onnx", "FP32")
 
 
