@@ -1,5 +1,6 @@
 """Rows take memory as far as their texts reach."""
 
+import gc
 import os
 
 import numpy as np
@@ -29,6 +30,7 @@ def test_a_row_takes_memory_only_for_its_text_and_returns_it() -> None:
     def taken_mib() -> int:
         return round((resident_bytes(os.getpid()) - before) / 2**20)
 
+    gc.collect()  # or the garbage of earlier tests could be freed while this one measures
     before = resident_bytes(os.getpid())
     memory.values[:, 1, :, :4096] = 1
     assert 60 < taken_mib() < 70
