@@ -108,9 +108,8 @@ def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn], r
         if not rivals or at not in columns or found[at] == [*range(count)]:
             continue
         are_words = not all(_is_number(category) for category in found[at])
-        if not are_words and codes.get(at) and max(rivals) > max(codes[at]):  # another column fits the list better
-            raise _unknown_columns(lists)
-        if count - 1 not in rivals:
+        has_better_rival = not are_words and codes.get(at) and max(rivals) > max(codes[at])
+        if not has_better_rival and count - 1 not in rivals:
             continue
         remark = f"only {columns[at].name!r} takes {_show(found[at])}; if another column has them"
         if are_words:  # if they belong to the other column, its requests are refused
