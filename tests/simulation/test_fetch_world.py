@@ -11,14 +11,14 @@ import pytest
 from agent.foundation.state_machine_interface import Woke
 from agent.logic.distribution.fetch_schedule import (
     AvailabilityReceived,
-    ChunkArrived,
-    ChunkFailed,
+    ChunksArrived,
+    ChunksFailed,
     Complete,
     Drop,
     Fetch,
     FetchEffect,
     RequestAvailability,
-    RequestChunk,
+    RequestChunks,
     SourceAdded,
 )
 from tests.effort import portion
@@ -64,8 +64,8 @@ class Crowd:
             elif isinstance(event, tuple):
                 self.serve(event[0], event[1], site, now)
             elif not self.fetches[site].is_over:
-                if isinstance(event, ChunkArrived):
-                    self.have[site] |= 1 << event.index
+                if isinstance(event, ChunksArrived):
+                    self.have[site] |= 1 << event.first
                 self.carry_out(site, self.fetches[site].step(event, now), now)
         assert len(self.ended_s) == self.sites
         return self.sent.get(ORIGIN, 0) / self.chunks
@@ -83,7 +83,7 @@ class Crowd:
 
     def carry_out(self, site: int, effects: list[FetchEffect], now: float) -> None:
         for effect in effects:
-            if isinstance(effect, RequestChunk | RequestAvailability):
+            if isinstance(effect, RequestChunks | RequestAvailability):
                 self.push(now + RTT_S / 2, site, (int(effect.source), effect))
             elif isinstance(effect, Complete):
                 self.ended_s[site] = now
@@ -94,7 +94,7 @@ class Crowd:
             self.wakes_s[site] = wakes_s
             self.push(max(now, wakes_s), site, Woke())
 
-    def serve(self, source: int, asked: RequestChunk | RequestAvailability, site: int, now: float) -> None:
+    def serve(self, source: int, asked: RequestChunks | RequestAvailability, site: int, now: float) -> None:
         self.readers[source][site] = now
         back_s = now + RTT_S / 2
         if isinstance(asked, RequestAvailability):
@@ -103,15 +103,15 @@ class Crowd:
             self.push(back_s, site, seen)
         elif source in self.liars:
             self.lies += 1
-            self.push(back_s, site, ChunkFailed(asked.source, asked.index, "bad"))
-        elif self.have[source] >> asked.index & 1:
+            self.push(back_s, site, ChunksFailed(asked.source, asked.first, 1, "bad"))
+        elif self.have[source] >> asked.first & 1:
             took_s = 1 / self.rates.get(source, 100.0)
             self.free_s[source] = max(now, self.free_s[source]) + took_s
             self.sent[source] = self.sent.get(source, 0) + 1
-            got = ChunkArrived(asked.source, asked.index)
+            got = ChunksArrived(asked.source, asked.first, 1)
             self.push(self.free_s[source] + RTT_S / 2, site, got)
         else:
-            self.push(back_s, site, ChunkFailed(asked.source, asked.index, "missing"))
+            self.push(back_s, site, ChunksFailed(asked.source, asked.first, 1, "missing"))
 
 
 @pytest.mark.parametrize("seed", range(portion(4, 4)))

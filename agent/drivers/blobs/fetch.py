@@ -16,8 +16,8 @@ from agent.logic.distribution.fetch_schedule import (
     SOURCES_MAX,
     AvailabilityFailed,
     AvailabilityReceived,
-    ChunkArrived,
-    ChunkFailed,
+    ChunksArrived,
+    ChunksFailed,
     Complete,
     Drop,
     Fetch,
@@ -25,7 +25,7 @@ from agent.logic.distribution.fetch_schedule import (
     FetchEvent,
     FetchFailed,
     RequestAvailability,
-    RequestChunk,
+    RequestChunks,
     SourceAdded,
 )
 from agent.logic.distribution.manifest import Manifest, parse
@@ -224,7 +224,7 @@ class BlobFetch:
     def _carry_out(self, manifest: Manifest, effect: FetchEffect) -> bool:
         """Carry out an effect; True when the blob is complete, ``Unreachable`` if the fetch failed."""
         match effect:
-            case RequestChunk():
+            case RequestChunks():
                 self._begin(effect.source, partial(self._chunk, manifest, effect))
             case RequestAvailability():
                 self._begin(effect.source, partial(self._availability, effect.source))
@@ -261,17 +261,17 @@ class BlobFetch:
             return AvailabilityFailed(source, str(error) or type(error).__name__)
         return AvailabilityReceived(source, available.mask, available.readers, available.place)
 
-    async def _chunk(self, manifest: Manifest, request: RequestChunk) -> FetchEvent:
-        source, index = request.source, request.index
+    async def _chunk(self, manifest: Manifest, request: RequestChunks) -> FetchEvent:
+        source, index = request.source, request.first
         try:
             async with link_timeout(CHUNK_TIMEOUT_S):
                 data = await self._sources[source].chunk(self._digest, index)
         except (NotFound, Corruption):
-            return ChunkFailed(source, index, "missing")
+            return ChunksFailed(source, index, 1, "missing")
         except (AtollError, OSError) as error:  # TimeoutError is an OSError
-            return ChunkFailed(source, index, "failed", str(error) or type(error).__name__)
+            return ChunksFailed(source, index, 1, "failed", str(error) or type(error).__name__)
         is_right = await asyncio.to_thread(self._sink.write, manifest, index, data)
-        return ChunkArrived(source, index) if is_right else ChunkFailed(source, index, "bad")
+        return ChunksArrived(source, index, 1) if is_right else ChunksFailed(source, index, 1, "bad")
 
 
 async def _cancel(tasks: Collection[asyncio.Task[Any]]) -> None:

@@ -20,7 +20,7 @@ Rules:
 
 Sets of chunks are integers whose bit ``i`` is chunk ``i``, because the largest blob has 65,536 chunks and whole
 sets are compared for each request. The driver verifies and stores each chunk before it reports
-``ChunkArrived``; the machine holds no data.
+``ChunksArrived``; the machine holds no data.
 """
 
 from collections.abc import Iterable
@@ -74,6 +74,10 @@ class SourceAdded(Struct):
 
     source: str
     is_metered: bool = False
+    streams: bool = False
+    """Whether it takes runs of chunks on one connection, and answers them in order."""
+    round_trip_s: float | None = None
+    """None: not measured."""
 
 
 class AvailabilityReceived(Struct):
@@ -95,18 +99,26 @@ class AvailabilityFailed(Struct):
     reason: str
 
 
-class ChunkArrived(Struct):
-    """The chunk was verified and stored."""
+class ChunksArrived(Struct):
+    """Any part of a run was verified and stored."""
 
     source: str
-    index: int
+    first: int
+    count: int
 
 
-class ChunkFailed(Struct):
-    """A request failed: chunk ``missing``, ``bad`` data, or no answer (``failed``)."""
+class BytesArrived(Struct):
+    """A source is sending, though no chunk is complete. To be reported about once a second."""
 
     source: str
-    index: int
+
+
+class ChunksFailed(Struct):
+    """Any part of a run failed: chunks ``missing``, ``bad`` data, or no answer (``failed``)."""
+
+    source: str
+    first: int
+    count: int
     kind: Literal["missing", "bad", "failed"]
     reason: str = ""
 
@@ -117,11 +129,15 @@ class RequestAvailability(Struct):
     source: str
 
 
-class RequestChunk(Struct):
-    """Request a chunk; report ``ChunkArrived`` or ``ChunkFailed``."""
+class RequestChunks(Struct):
+    """Request a run of chunks; report each of them once, in ``ChunksArrived`` or ``ChunksFailed``.
+
+    ``count`` is 1 for a source that does not stream.
+    """
 
     source: str
-    index: int
+    first: int
+    count: int
 
 
 class Drop(Struct):
@@ -140,8 +156,10 @@ class FetchFailed(Struct):
     reason: str
 
 
-FetchEvent = SourceAdded | AvailabilityReceived | AvailabilityFailed | ChunkArrived | ChunkFailed | Woke
-FetchEffect = RequestAvailability | RequestChunk | Drop | Complete | FetchFailed
+FetchEvent = (
+    SourceAdded | AvailabilityReceived | AvailabilityFailed | ChunksArrived | BytesArrived | ChunksFailed | Woke
+)
+FetchEffect = RequestAvailability | RequestChunks | Drop | Complete | FetchFailed
 
 
 @dataclass(slots=True)
@@ -229,10 +247,13 @@ class Fetch:
                 if (source := self._sources.get(event.source)) is not None:
                     self._failed(source, event.reason, now)
                     source.ask_at = source.retry_at
-            case ChunkArrived():
-                self._arrived(event, now)
-            case ChunkFailed():
-                effects += self._chunk_failed(event, now)
+            case ChunksArrived():
+                for index in range(event.first, event.first + event.count):
+                    self._arrived(event.source, index, now)
+            case BytesArrived():
+                self._arrived_at = now
+            case ChunksFailed():
+                effects += self._chunks_failed(event, now)
             case Woke():
                 pass
             case _:
@@ -279,34 +300,35 @@ class Fetch:
         source.answers += 1
         source.ask_at = now + pause_s * self._rng.uniform(0.5, 1.0)
 
-    def _arrived(self, event: ChunkArrived, now: float) -> None:
-        bit = 1 << event.index
+    def _arrived(self, name: str, index: int, now: float) -> None:
+        bit = 1 << index
         if self._missing & bit:
             self._missing &= ~bit
             self._unasked &= ~bit
             self._arrived_at = now
-        self._returned(event.source, event.index)
-        if (source := self._sources.get(event.source)) is not None:
+        self._returned(name, index)
+        if (source := self._sources.get(name)) is not None:
             source.failures = 0
             if not source.is_whole:
                 self._fed_at = now
             source.in_flight_max = min(source.in_flight_max + 1, self._in_flight_max)
 
-    def _chunk_failed(self, event: ChunkFailed, now: float) -> list[FetchEffect]:
-        self._returned(event.source, event.index)
+    def _chunks_failed(self, event: ChunksFailed, now: float) -> list[FetchEffect]:
+        for index in range(event.first, event.first + event.count):
+            self._returned(event.source, index)
         source = self._sources.get(event.source)
         if source is None:
             return []
         match event.kind:
             case "bad":
-                source.dropped = f"sent a wrong chunk {event.index}"
+                source.dropped = f"sent a wrong chunk {event.first}"
                 for index in tuple(source.in_flight):
                     self._returned(source.name, index)
                 self._held_by = None
                 return [Drop(source.name)]
             case "missing":
                 # Without a list of its chunks, the source is not tried at random again.
-                source.chunks &= ~(1 << event.index) if source.is_known else 0
+                source.chunks &= ~(((1 << event.count) - 1) << event.first) if source.is_known else 0
                 source.is_whole = False
                 source.in_flight_max = 1
                 self._held_by = None
@@ -375,7 +397,7 @@ class Fetch:
             source.in_flight.add(index)
             self._unasked &= ~(1 << index)
             self._asked[index] = self._asked.get(index, 0) + 1
-            effects.append(RequestChunk(source.name, index))
+            effects.append(RequestChunks(source.name, index, 1))
 
     def _next(self, source: _Source, now: float) -> int | None:
         offered = source.chunks & self._allowed(source, now)
