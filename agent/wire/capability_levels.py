@@ -79,6 +79,10 @@ class Capability(IntEnum):
     RECOVERY = 27
     """It keeps what other sites need after the loss of their disks, and takes part in erasures for the fleet."""
 
+    # Release 0.6
+    STREAMS_BLOBS = 28
+    """It sends runs of a blob's chunks over a connection of their own."""
+
 
 OWN_LEVEL: Final = int(max(Capability))
 
