@@ -1,8 +1,6 @@
 """Finds a request that the served model answers, and writes it as a command of curl."""
 
 import argparse
-import json
-import shlex
 import time
 import uuid
 from dataclasses import dataclass
@@ -10,20 +8,18 @@ from pathlib import Path
 
 from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, Endpoint, gateway_response
 from agent.cli.models.infer import encode_form
-from agent.cli.serve.example_requests import ExampleRequest, Upload, example_requests
 from agent.cli.serve.local_site import POLL_S
 from agent.cli.shared.client import read_body
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
+from agent.logic.serving.example_code import list_form_fields, make_files, write_curl
+from agent.logic.serving.example_requests import ExampleRequest, example_requests
 from agent.logic.serving.model_signature import Signature, signature_of_metadata
 from agent.logic.serving.outlier_detection import FAILURES_IN_A_ROW
-from agent.logic.serving.python_function_signature import kinds_of
 
 ANSWER_S_MAX = 60.0
 SWITCH_S_MAX = 30.0
 """The gateway hears of a new version within moments."""
-INLINE_CHARS_MAX = 1000
-"""A longer body goes into a file."""
 _CALLER = argparse.Namespace(residency=(), token_file=None, timeout=ANSWER_S_MAX)
 
 
@@ -43,7 +39,7 @@ def find_example(endpoint: Endpoint, url: str, name: str, version: str, folder: 
     errors: list[AtollError] = []
     for request in requests:
         try:
-            _send(endpoint, request, folder)
+            _send(endpoint, request, signature, folder)
         except AtollError as error:
             errors.append(error)
         else:
@@ -70,50 +66,24 @@ def _wait_for_default(endpoint: Endpoint, name: str, version: str) -> Signature:
     raise AtollError(f"{name}:{version} does not respond", why=why, mend="try again")
 
 
-def _send(endpoint: Endpoint, request: ExampleRequest, folder: Path) -> None:
+def _send(endpoint: Endpoint, request: ExampleRequest, signature: Signature, folder: Path) -> None:
     if request.is_form:
+        _save_files(request, signature, folder)
         boundary = uuid.uuid4().hex
-        body = encode_form(_form_fields(request, folder), boundary)
+        body = encode_form(list_form_fields(request, folder), boundary)
         content_type = f"multipart/form-data; boundary={boundary}"
     else:
-        short = {"max_tokens": 1} if request.path.endswith("completions") else {}  # a large model writes slowly
-        body, content_type = _json({**request.fields, **short}).encode(), "application/json"
+        body, content_type = request.probe_body, "application/json"
     with gateway_response(_CALLER, request.path, body, {"Content-Type": content_type}, endpoint) as (response, _):
         response.read1()  # a stream may have no end
 
 
 def _curl(url: str, request: ExampleRequest, signature: Signature, folder: Path) -> str:
-    words = ["curl", url + request.path]
-    if request.is_form:
-        for field, value in zip(_form_fields(request, folder), request.fields.values(), strict=True):
-            words += ["-F" if isinstance(value, Upload) else "--form-string", field]
-    else:
-        body = _json(request.fields)
-        if len(body) > INLINE_CHARS_MAX:
-            body = f"@{_save(folder, Upload(f'{signature.name}.json', body.encode()))}"
-        words += ["-d", body]
-    outputs = [*kinds_of(signature).outputs.values()]
-    if outputs in (["image"], ["audio"], ["file"]):  # it would garble the terminal
-        words += ["-o", {"image": "answer.png", "audio": "answer.wav", "file": "answer.bin"}[outputs[0]]]
-    return shlex.join(words)
+    _save_files(request, signature, folder)
+    return write_curl(url, request, signature, folder)
 
 
-def _form_fields(request: ExampleRequest, folder: Path) -> list[str]:
-    """Return the fields as ``NAME=VALUE`` and ``NAME=@FILE``."""
-    fields = []
-    for name, value in request.fields.items():
-        if isinstance(value, Upload):
-            fields.append(f"{name}=@{_save(folder, value)}")
-        else:
-            fields.append(f"{name}={value if isinstance(value, str) else _json(value)}")
-    return fields
-
-
-def _save(folder: Path, upload: Upload) -> Path:
-    folder.mkdir(exist_ok=True)
-    (folder / upload.name).write_bytes(upload.content)
-    return folder / upload.name
-
-
-def _json(value: object) -> str:
-    return json.dumps(value, separators=(",", ":"))
+def _save_files(request: ExampleRequest, signature: Signature, folder: Path) -> None:
+    for name, content in make_files(request, signature).items():
+        folder.mkdir(exist_ok=True)
+        (folder / name).write_bytes(content)

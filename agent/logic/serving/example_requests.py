@@ -50,16 +50,48 @@ class Upload:
 
 
 @dataclass(frozen=True, slots=True)
+class Repeated:
+    """A list of equal elements, which is made only when it is sent."""
+
+    element: Any
+    count: int
+
+
+@dataclass(frozen=True, slots=True)
 class ExampleRequest:
     """A POST with JSON, or with a form if it has files."""
 
     path: str
     fields: Mapping[str, Any] = field(default_factory=dict)
+    repeated_count: int = 0
+    """The number of elements in its ``Repeated`` lists."""
 
     @property
     def is_form(self) -> bool:
         """Whether a field is a file."""
-        return any(isinstance(value, Upload) for value in self.fields.values())
+        return bool(self.uploads)
+
+    @property
+    def uploads(self) -> dict[str, Upload]:
+        """The fields that are files."""
+        return {name: value for name, value in self.fields.items() if isinstance(value, Upload)}
+
+    @property
+    def form_texts(self) -> dict[str, str]:
+        """The other fields, as a form has them."""
+        others = {name: value for name, value in self.fields.items() if not isinstance(value, Upload)}
+        return {name: value if isinstance(value, str) else compact_json(value) for name, value in others.items()}
+
+    @property
+    def probe_body(self) -> bytes:
+        """The JSON with which to test it. A large model writes slowly, so it asks for one token only."""
+        short = {"max_tokens": 1} if self.path.endswith("completions") else {}
+        return compact_json({**self.fields, **short}).encode()
+
+
+def compact_json(value: object) -> str:
+    """Return fields of a request as JSON."""
+    return json.dumps(value, separators=(",", ":"), default=lambda repeated: [repeated.element] * repeated.count)
 
 
 def example_requests(signature: Signature) -> list[ExampleRequest]:
@@ -142,16 +174,17 @@ def _tensor_request(model: str, inputs: list[TensorSpec], size: int, integer: in
     if sum(map(math.prod, shapes.values())) <= SHOWN_VALUES_MAX:
         fields = {spec.name: _nested(spec, shapes[spec.name], integer) for spec in inputs}
         return ExampleRequest(f"/v2/models/{model}/ask", fields)
+    counts = {name: min(math.prod(shape), VALUES_MAX) for name, shape in shapes.items()}
     tensors = [
         {
             "name": spec.name,
             "datatype": spec.datatype.name,
             "shape": shapes[spec.name],
-            "data": [_element(spec, integer)] * min(math.prod(shapes[spec.name]), VALUES_MAX),
+            "data": Repeated(_element(spec, integer), counts[spec.name]),
         }
         for spec in inputs
     ]
-    return ExampleRequest(f"/v2/models/{model}/infer", {"inputs": tensors})
+    return ExampleRequest(f"/v2/models/{model}/infer", {"inputs": tensors}, sum(counts.values()))
 
 
 def _shape(spec: TensorSpec, size: int) -> list[int]:
