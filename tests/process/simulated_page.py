@@ -60,6 +60,8 @@ class SimulatedPage:
         self._servers: list[PageServer] = []
         self.signs = False
         """Whether the next server tells the page that its own admin key signs questions."""
+        self.unused: set[str] = set()
+        """The views of features that the cluster does not use."""
         self.may_fail = False
         """Whether requests of the browser are meant to fail."""
         self.access: PageAuthentication
@@ -102,7 +104,16 @@ class SimulatedPage:
             routes = [*own, *(route for route in routes if route.path not in {it.path for it in own})]
         about = {"name": self.sites.rows[0]["name"], "signs": self.signs}
         self.access = access
-        self.server = await PageServer.start(access, HOST, port, routes, about=about, views=VIEWS, context=context)
+        self.server = await PageServer.start(
+            access,
+            HOST,
+            port,
+            routes,
+            about=about,
+            views=VIEWS,
+            is_used=lambda view: view.name not in self.unused,
+            context=context,
+        )
         self._servers.append(self.server)
         self.url = f"{'https' if context else 'http'}://{HOST}:{self.server.port}/"
 

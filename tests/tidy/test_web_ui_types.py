@@ -6,7 +6,7 @@ import pytest
 
 from tests.web_ui_types.compiler import list_errors
 from tests.web_ui_types.declarations import write_declarations
-from tests.web_ui_types.routes import OTHER_CLASSES, QUESTIONS, ROUTES
+from tests.web_ui_types.routes import QUESTIONS, ROUTES
 
 pytestmark = pytest.mark.system
 
@@ -25,7 +25,7 @@ RENAMED = [
 
 @pytest.fixture(scope="module")
 def declarations() -> str:
-    return write_declarations(ROUTES, QUESTIONS, OTHER_CLASSES)
+    return write_declarations(ROUTES, QUESTIONS)
 
 
 def test_the_web_ui_agrees_with_the_declared_answers(declarations: str, tmp_path: Path) -> None:

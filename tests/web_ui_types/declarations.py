@@ -14,17 +14,13 @@ from agent.wire.questions import Question
 SCALARS = {str: "string", int: "number", float: "number", bool: "boolean", NoneType: "null", Any: "any", object: "any"}
 
 
-def write_declarations(
-    routes: Mapping[str, object], questions: Iterable[Question[Any, Any]], other_classes: Iterable[type]
-) -> str:
+def write_declarations(routes: Mapping[str, object], questions: Iterable[Question[Any, Any]]) -> str:
     """Return the namespace ``Api``, with an interface for each class that these answers contain or inherit from."""
     translator = Translator()
     by_route = [
         f"R extends `{_write_pattern(route)}` ? {translator.translate(kind)} :" for route, kind in routes.items()
     ]
     by_question = [f'"{question.name}": {translator.translate(question.answer)};' for question in questions]
-    for kind in other_classes:
-        translator.translate(kind)
     lines = [
         "declare namespace Api {",
         *("type ByRoute<R> =", *by_route, "unknown;"),

@@ -1,6 +1,5 @@
 """Which declared answer the web UI gets from which route."""
 
-from agent.daemon.api.roles import View
 from agent.features.applications.logic.answers import LimitList, UsageReport
 from agent.features.fleet_settings.logic.answers import SettingsOverview
 from agent.features.learning.logic.answers import CountsByDataset, FleetLearning, Labelled, Review, SamplePage
@@ -25,6 +24,7 @@ from agent.features.web_ui.logic.answers import (
     SessionState,
     SignInChallenge,
     UnsignedDocuments,
+    UnusedViews,
 )
 from agent.features.web_ui.logic.model_answers import DeploymentDraft, FleetRequests, ModelDetails, ModelOverview
 from agent.features.web_ui.logic.site_answers import SiteDetails, SiteNames, SitePage, UpgradeAtSite, UpgradePage
@@ -103,6 +103,7 @@ ROUTES: dict[str, object] = {
     "GET /data/site-names": SiteNames,
     "GET /data/sites": SitePage,
     "GET /data/sites/{name}": SiteDetails,
+    "GET /data/unused-views": UnusedViews,
     "GET /data/upgrade": UpgradePage,
     "GET /data/upgrade/release": UpgradeAtSite,
     "POST /data/upgrade/{change}": Drafts,
@@ -128,6 +129,3 @@ QUESTIONS = (
     questions.WAITING,
 )
 """Those whose answers the web UI reads. Each names its own class."""
-
-OTHER_CLASSES = (View,)
-"""Parts of answers that the declarations cannot name, because they belong to a higher layer."""

@@ -1,6 +1,7 @@
 """How a route or a view states who may use it, besides the operator at the admin socket."""
 
-from typing import Literal, TypeAlias, get_args
+from collections.abc import Callable
+from typing import Any, Literal, TypeAlias, get_args
 
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler
@@ -93,3 +94,8 @@ class View(Struct):
     """Views with lower positions come first."""
     group: str = "Cluster"
     """The heading above it. Groups are in the order of their first views."""
+    is_used: Callable[[Any], bool] | None = None
+    """Gets the ``Core``, and says whether the cluster uses the feature; if not, the menu lists the view under "More".
+
+    It is called every second while somebody looks, so it must be quick. None: the view is always listed.
+    """

@@ -32,15 +32,29 @@ from agent.daemon.jobs.unread_ledger_totals import keep_unread_totals
 from agent.drivers.database.audit_log import AuditLog
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.wire.answers.status import JobsStatus
+from agent.wire.catalog_documents import Job, ModelVersion, Reviewer
 from agent.wire.origin import Origin
 from agent.wire.question_types import DatasetNames, JobReadiness
 from agent.wire.questions import CODE_WAITING, DATASET_NAMES, JOB_READINESS
 
 JOBS_AGE_S = 10.0
 """A site that does not follow a job reads it at most this often, because monitoring may poll every site."""
+
+
+def has_jobs(core: Core) -> bool:
+    """Whether the cluster knows of a training job."""
+    return bool(core.site.catalog.of_kind(Job))
+
+
+def _has_code(core: Core) -> bool:
+    catalog = core.site.catalog
+    is_served = any(version.is_code for version in catalog.of_kind(ModelVersion))
+    return is_served or has_jobs(core) or bool(catalog.of_kind(Reviewer))
+
+
 VIEWS = [
-    View("training", "Training", "training.js", "viewer", position=50, group="Train"),
-    View("code", "Code", "code.js", "viewer", position=60, group="Security"),
+    View("training", "Training", "training.js", "viewer", position=39, group="Train", is_used=has_jobs),
+    View("code", "Code", "code.js", "viewer", position=72, group="Security", is_used=_has_code),
 ]
 
 

@@ -9,7 +9,12 @@ from agent.daemon.upgrades.installer_link import InstallerLink, installed_journa
 from agent.daemon.upgrades.status import AdminUpgrade
 from agent.wire.installer_messages import Phase
 
-VIEWS = [View("upgrades", "Upgrades", "upgrades.js", "viewer", position=80)]
+
+def _has_release(core: Core) -> bool:
+    return core.site.upgrade.newest() is not None
+
+
+VIEWS = [View("upgrades", "Upgrades", "upgrades.js", "viewer", position=80, is_used=_has_release)]
 
 
 def wire_upgrades(core: Core) -> Feature:

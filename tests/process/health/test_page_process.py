@@ -746,3 +746,35 @@ async def test_an_admin_signs_in_with_the_key_file(
     await browser.until("document.querySelector('.site-details .state').innerText === 'draining'")
     await browser.click("#sign-out")
     await browser.until("!!document.querySelector('#key')")
+
+
+@with_few_sites
+async def test_the_menu_hides_unused_features_but_links_and_the_keyboard_reach_them(browser, page):
+    listed = "[...document.querySelectorAll('nav a')].filter(one => one.checkVisibility()).map(one => one.innerText)"
+    page.unused = {"training", "code", "upgrades"}
+    await page.open("upgrades")
+    assert {"Training", "Code", "Upgrades"} & {*await browser.run(listed)} == {"Upgrades"}
+    await browser.run("more.focus()")
+    assert await browser.run("more.innerText") == "More features (2)"
+    await browser.press("Enter")
+    assert await browser.run("document.activeElement.innerText") == "Training"
+    await browser.press("Enter")
+    await browser.until("!!document.querySelector('.view.training') && document.activeElement === main")
+    await browser.click("#more")
+    assert "Code" not in await browser.run(listed)
+    page.unused.remove("code")
+    page.tell("/data/unused-views")
+    await browser.until(f"{listed}.includes('Code')")
+
+
+@with_few_sites
+async def test_a_phone_s_menu_opens_and_closes_by_keyboard(browser, page):
+    await browser.show(375, 700)
+    await page.open("sites")
+    assert not await browser.run("views.checkVisibility()")
+    await browser.press("Tab", "Tab", "Tab", "Enter", "Tab")
+    assert await browser.run("document.activeElement.matches('nav a:focus-visible')")
+    await browser.press("Escape")
+    assert await browser.run("document.activeElement === menu && !views.checkVisibility()")
+    await browser.press("Enter", "Tab", "Tab", "Enter")
+    await browser.until("document.activeElement === main && !views.checkVisibility()")

@@ -25,7 +25,6 @@ NO_BACKUPS: Final = Finding(
     "set backups.recipients (docs/operate/backup.md)",
     readers=Audience.DOCTOR | Audience.ALERTS,
 )
-VIEWS: Final = [View("backups", "Backups", "backups.js", "viewer", position=82)]
 
 
 def announce_backups(capabilities: SiteCapabilities, settings: SiteSettings) -> SiteCapabilities:
@@ -38,6 +37,7 @@ def _is_used(core: Core) -> bool:
     return bool(core.settings.get_section(BackupsSection).recipients) or os.path.exists(core.settings.backups_dir)  # noqa: PTH110 - never raises
 
 
+VIEWS: Final = [View("backups", "Backups", "backups.js", "viewer", position=82, is_used=_is_used)]
 DORMANT: Final = Dormant(
     is_used=_is_used,
     stored_keys=[MEMORY_KEY],

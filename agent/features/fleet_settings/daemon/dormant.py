@@ -12,8 +12,6 @@ from agent.logic.upgrades.settings_state import SettingsState
 from agent.wire.catalog_documents import FleetSettings
 from agent.wire.questions import SETTINGS_LABELS, SETTINGS_ORIGINS, SETTINGS_REASONS
 
-VIEWS = [View("settings", "Settings", "fleet_settings.js", position=75)]
-
 
 def _is_used(core: Core) -> bool:
     stored = core.get_feature(StoredSettingsFeature).stored
@@ -21,6 +19,11 @@ def _is_used(core: Core) -> bool:
     return not is_empty or bool(core.site.removed_keys.orphans.of_kind(FleetSettings))
 
 
+def _has_settings(core: Core) -> bool:
+    return bool(core.site.catalog.of_kind(FleetSettings)) or _is_used(core)
+
+
+VIEWS = [View("settings", "Settings", "fleet_settings.js", position=75, is_used=_has_settings)]
 DORMANT: Final = Dormant(
     is_used=_is_used,
     routes=[

@@ -12,7 +12,7 @@ from agent.daemon.core.dormant_feature import WAKE, Dormant
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.state_entries import StateFolder
-from agent.wire.catalog_documents import Deployment
+from agent.wire.catalog_documents import Deployment, Job
 from agent.wire.questions import LEARNING, PERSON_DATASETS, SAMPLES, VERDICTS
 
 
@@ -30,6 +30,11 @@ def _is_used(core: Core) -> bool:
     if any(deployment.rollout and deployment.rollout.better_on for deployment in core.site.catalog.of_kind(Deployment)):
         return True
     return any(map(os.path.exists, (settings.samples_dir, settings.state_dir / StateFolder.ERASURES)))
+
+
+def _is_used_in_cluster(core: Core) -> bool:
+    """Of other sites' samples, this one knows only through the jobs that train on them again and again."""
+    return _is_used(core) or any(job.repeat for job in core.site.catalog.of_kind(Job))
 
 
 DORMANT: Final = Dormant(
@@ -56,8 +61,8 @@ DORMANT: Final = Dormant(
         web.get("/1/dataset-sites", WAKE),
     ],
     views=[
-        View("learning", "Learning", "learning.js", "viewer", position=52, group="Train"),
-        View("label", "Label", "label.js", "labeller", position=45, group="Train"),
+        View("learning", "Learning", "learning.js", "viewer", position=52, group="Train", is_used=_is_used_in_cluster),
+        View("label", "Label", "label.js", "labeller", position=45, group="Train", is_used=_is_used_in_cluster),
     ],
     questions=[LEARNING, VERDICTS, SAMPLES, PERSON_DATASETS],
     holdings=[LABELS, TEACHERS, AWAITED_FEEDBACK],

@@ -4,7 +4,7 @@ from agent.daemon.api.data_provenance import answer_with, itemized, open_to_memb
 from agent.daemon.api.roles import View
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.jobs.feature import JobsFeature
+from agent.daemon.jobs.feature import JobsFeature, has_jobs
 from agent.features.privacy.daemon.budget_record import BudgetRecord
 from agent.features.privacy.daemon.budget_witnesses import BudgetWitnesses
 from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
@@ -12,6 +12,10 @@ from agent.features.privacy.daemon.privacy_report import AdminPrivacy
 from agent.features.privacy.daemon.row_dry_runs import RowDryRuns
 from agent.features.privacy.daemon.statistics_on_demand import StatisticsOnDemand
 from agent.wire.questions import PRIVACY_ACCOUNT, PRIVACY_SPENDING, PRIVACY_SUCCESSION
+
+
+def _has_datasets(core: Core) -> bool:
+    return bool(core.settings.datasets) or has_jobs(core)
 
 
 async def wire_privacy(core: Core) -> Feature:
@@ -28,7 +32,7 @@ async def wire_privacy(core: Core) -> Feature:
     jobs.jobs.describe_rows = row_trials.describe
     statistics = StatisticsOnDemand(core, core.get_feature(AuditFeature).log, ledgers)
     return Feature(
-        views=[View("datasets", "Datasets", "datasets.js", position=40, group="Train")],
+        views=[View("datasets", "Datasets", "datasets.js", position=40, group="Train", is_used=_has_datasets)],
         routes=[*row_trials.routes(), *statistics.routes(), *privacy.routes()],
         questions=[
             answer_with(PRIVACY_ACCOUNT, privacy.answer),

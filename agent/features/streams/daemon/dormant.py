@@ -13,11 +13,6 @@ from agent.features.streams.settings.sections import SinkSection, SourceSection
 from agent.wire.documents.stream import Stream
 from agent.wire.questions import COUNTS, LATEST_EVENTS, SOURCE, STREAMS
 
-VIEWS: Final = (
-    View("streams", "Streams", "streams.js", "viewer", position=25, group="Serve"),
-    View("counts", "Counts", "counts.js", "viewer", position=26, group="Serve"),
-)
-
 
 def _is_used(core: Core) -> bool:
     settings = core.settings
@@ -27,6 +22,14 @@ def _is_used(core: Core) -> bool:
     return any(map(os.path.exists, (settings.streams_dir, settings.totals_path, settings.streams_socket)))
 
 
+def _has_streams(core: Core) -> bool:
+    return bool(core.site.catalog.of_kind(Stream)) or _is_used(core)
+
+
+VIEWS: Final = (
+    View("streams", "Streams", "streams.js", "viewer", position=25, group="Serve", is_used=_has_streams),
+    View("counts", "Counts", "counts.js", "viewer", position=26, group="Serve", is_used=_has_streams),
+)
 DORMANT: Final = Dormant(
     is_used=_is_used,
     routes=[

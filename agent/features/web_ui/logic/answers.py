@@ -16,6 +16,24 @@ class AboutPage(JsonObject):
     """Changes with the page's files."""
 
 
+class MenuEntry(JsonObject):
+    """A view that the session may open. ``View`` explains the keys."""
+
+    name: str
+    title: str
+    module: str
+    role: str
+    position: int
+    group: str
+    is_used: bool
+
+
+class UnusedViews(JsonObject):
+    """``GET /data/unused-views``."""
+
+    names: list[str]
+
+
 class SessionState(AboutPage):
     """Whether the browser is signed in, and if so, as whom."""
 
@@ -25,8 +43,7 @@ class SessionState(AboutPage):
     is_local: bool = False
     """The session began with ``atoll ui``."""
     role: str = ""
-    views: Sequence[object] = ()
-    """Each has the fields of ``View``."""
+    views: Sequence[MenuEntry] = ()
     person: str = ""
     is_admin_key: bool = False
     """About the query's ``key``."""

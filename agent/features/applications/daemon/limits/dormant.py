@@ -20,7 +20,7 @@ def _is_used(core: Core) -> bool:
 DORMANT: Final = Dormant(
     is_used=_is_used,
     routes=[PageRoute("viewer", web.get("/1/limits", WAKE))],
-    views=[View("limits", "Limits", "limits.js", "viewer", position=45, group="Serve")],
+    views=[View("limits", "Limits", "limits.js", "viewer", position=23, group="Serve", is_used=_is_used)],
     calls=[LimitReports, ReportsRequest, BalancesRequest],
     documents=[ApplicationEntry],
 )

@@ -35,11 +35,17 @@ from agent.wire.answers.usage import UsageClosed
 from agent.wire.question_types import Packed
 from agent.wire.questions import CLOSE_USAGE, USAGE_LEDGERS, USAGE_SUMS
 
-VIEWS: Final = [View("usage", "Usage", "usage.js", "viewer", position=22, group="Serve")]
 CLOSE_S: Final = 1.0
 """For the last write and copy; the rest of the site needs most of ``STOP_TIMEOUT_S``."""
 HAND_OVER_S: Final = 5.0
 """Less than the site that retires this one waits for its holdings."""
+
+
+def _has_applications(core: Core) -> bool:
+    return bool(list_entries(core.site) or core.site.catalog.count_tokens())
+
+
+VIEWS: Final = [View("usage", "Usage", "usage.js", "viewer", position=22, group="Serve", is_used=_has_applications)]
 
 
 @dataclass(kw_only=True, eq=False, repr=False)

@@ -32,6 +32,7 @@ def wire_page(core: Core) -> Feature:
         members=core.get_feature(MeshFeature).members,
         admin_routes=core.routes(),
         views=[view for feature in core.features for view in feature.views],
+        is_used=lambda view: view.is_used is None or view.is_used(core),
         view_routes=lambda: [*view_routes(core, audit, jobs, models), *deployments.routes()],
         others=lambda: _others(core),
     )

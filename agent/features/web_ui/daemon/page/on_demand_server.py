@@ -60,6 +60,7 @@ class AdminPage:
         members: "Members",
         admin_routes: Sequence[web.RouteDef],
         views: Sequence[View],
+        is_used: Callable[[View], bool],
         view_routes: Callable[[], Sequence[web.RouteDef]],
         others: Callable[[], Mapping[bytes, tuple[Ed25519PublicKey, Role]]] = dict,
     ) -> None:
@@ -71,7 +72,7 @@ class AdminPage:
         self._settings, self._site, self._questions = settings, site, questions
         self._store, self._commands, self._members = store, commands, members
         self._admin_routes, self._others = admin_routes, others
-        self._views, self._view_routes = views, view_routes
+        self._views, self._is_used, self._view_routes = views, is_used, view_routes
         self._access: PageAuthentication | None = None
         self._local: PageServer | None = None
         self._servers: list[PageServer] = []
@@ -229,6 +230,7 @@ class AdminPage:
             ],
             about=about,
             views=self._views,
+            is_used=self._is_used,
             names=self._settings.listen.http_names,
             settings=self._settings.page,
             context=certificate.context if certificate else None,

@@ -9,6 +9,7 @@ GET     /session?key=ID       the same, and whether that key is an admin's
 POST    /session              ``{"link"}`` or ``{"challenge", "admin", "signature"}``; sets the cookie
 POST    /session/challenge    what an admin signs to sign in
 DELETE  /session              signs out
+GET     /data/unused-views    the views of features that the cluster does not use
 GET     /events               see ``agent.features.web_ui.daemon.page.shared_answers``
         /1/...                those routes of the admin API that are a ``PageRoute``
         /data/...             further routes of the views
@@ -28,7 +29,7 @@ import hashlib
 import logging
 import ssl
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self, cast
@@ -38,7 +39,7 @@ from aiohttp.hdrs import METH_GET, ORIGIN
 from aiohttp.typedefs import Handler
 
 from agent.config.sections.people import PageSection
-from agent.daemon.api.data_provenance import itemized
+from agent.daemon.api.data_provenance import itemized, no_data
 from agent.daemon.api.error_responses import error_body, failure
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.requester import REQUESTER, Requester
@@ -53,7 +54,7 @@ from agent.features.web_ui.daemon.page.connection_owner import browser_address
 from agent.features.web_ui.daemon.page.loop_share import LoopShare
 from agent.features.web_ui.daemon.page.reverse_proxy import ReverseProxy
 from agent.features.web_ui.daemon.page.shared_answers import SharedAnswers
-from agent.features.web_ui.logic.answers import AboutPage, SessionState, SignInChallenge
+from agent.features.web_ui.logic.answers import AboutPage, MenuEntry, SessionState, SignInChallenge, UnusedViews
 from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.gateway.requests.connection_limits import Connection, ConnectionLimits
 from agent.gateway.rest.cross_origin_protection import check_names
@@ -146,6 +147,8 @@ class PageServer:
         names: Collection[str],
         views: Sequence[View],
         proxy: ReverseProxy,
+        *,
+        is_used: Callable[[View], bool],
     ) -> None:
         """Use ``start``."""
         etags = "".join(file.etag for _, file in sorted(files.items()))
@@ -154,6 +157,7 @@ class PageServer:
         self._names = frozenset(name.lower() for name in names) | proxy.names
         self._proxy = proxy
         self._views = sorted(views, key=lambda view: view.position)
+        self._is_used = is_used
         self._roles: dict[str, Role] = {}
         """The lowest role that may use a route, by its method and its path as it was registered."""
         self._closed_to_logins: set[str] = set()
@@ -174,6 +178,7 @@ class PageServer:
         *,
         about: AboutPage,
         views: Sequence[View] = (),
+        is_used: Callable[[View], bool] = lambda _: True,
         names: Collection[str] = (),
         settings: PageSection | None = None,
         context: ssl.SSLContext | None = None,
@@ -188,6 +193,7 @@ class PageServer:
                 so it depends on path and query only, unless the route is for labellers.
             about: what the page is told of the site once somebody has signed in.
             views: the entries of the navigation.
+            is_used: whether the cluster uses the feature of a view.
             names: host names that browsers may use, besides addresses and local names.
             settings: what they say of a reverse proxy is used.
             context: settings and certificate for TLS; None on loopback.
@@ -196,7 +202,7 @@ class PageServer:
             OSError: the address cannot be bound.
         """
         proxy = await asyncio.to_thread(ReverseProxy, settings or PageSection())
-        self = cls(access, await asyncio.to_thread(_read_files), about, names, views, proxy)
+        self = cls(access, await asyncio.to_thread(_read_files), about, names, views, proxy, is_used=is_used)
         self._scheme = "http" if context is None else "https"
         self._runner = web.AppRunner(
             self._application(routes), access_log=None, handle_signals=False, shutdown_timeout=1.0
@@ -266,6 +272,7 @@ class PageServer:
             web.post("/session/challenge", self._challenge),
             web.delete("/session", self._sign_out),
             PageRoute("viewer", web.get("/events", itemized(self._events))),
+            PageRoute("viewer", web.get("/data/unused-views", no_data(self._show_unused))),
             *routes,
         ]
         self._roles = {f"{route.method} {route.path}": route.role for route in routes if isinstance(route, PageRoute)}
@@ -410,6 +417,9 @@ class PageServer:
     async def _events(self, request: web.Request) -> web.StreamResponse:
         return await self._answers.events(request, lambda: self._session(request) is not None)
 
+    async def _show_unused(self, _: web.Request) -> web.Response:
+        return answer(UnusedViews(names=[view.name for view in self._views if not self._is_used(view)]))
+
     # --- sessions --------------------------------------------------------------------------------
     async def _show_session(self, request: web.Request) -> web.Response:
         try:
@@ -421,7 +431,8 @@ class PageServer:
         views = [view for view in self._views if self._may_use(request, session, role, view.role)]
         if _login(request):
             views = [view for view in views if view.role != "labeller"]
-        signed_in = SessionState(signed_in=True, is_local=session.is_local, role=role, views=views)
+        entries = [_describe(view, is_used=role == "labeller" or self._is_used(view)) for view in views]
+        signed_in = SessionState(signed_in=True, is_local=session.is_local, role=role, views=entries)
         state = SessionState.merge(signed_in, self._about)
         if session.person:
             state.person = session.person[0]
@@ -462,6 +473,18 @@ class PageServer:
         response = answer({})
         response.del_cookie(self._cookie_name(request), path=self._cookie_path(request))
         return response
+
+
+def _describe(view: View, *, is_used: bool) -> MenuEntry:
+    return MenuEntry(
+        name=view.name,
+        title=view.title,
+        module=view.module,
+        role=view.role,
+        position=view.position,
+        group=view.group,
+        is_used=is_used,
+    )
 
 
 def _requester(session: Session, role: Role, account: str) -> Requester:

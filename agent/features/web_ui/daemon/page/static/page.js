@@ -29,20 +29,19 @@
 import { forgetKey, fromBase64, keyId, publicKey, readKey, signBytes } from "./admin_key.js";
 import { SiteError, connect, request, requestLines, streamLines } from "./connection.js";
 import { clock, element, explanation, setAttribute, setText } from "./elements.js";
+import { fillMenu, markCurrent, markUnused } from "./menu.js";
 
 const ROLES = { admin: "", reviewer: "reviewer ", viewer: "read-only ", labeller: "labeller " };
-const NO_EVENTS = { close() {}, refreshAll() {} }; // for labellers, who may not learn what changes in the cluster
+const NO_EVENTS = { close() {}, follow() {}, refreshAll() {} }; // for labellers, who may not learn what changes in the cluster
 const MESSAGE_MS = 8_000;
 const RETRY_MS = 3_000;
 
 const main = document.getElementById("main");
 const top = document.getElementById("top");
-const navigation = top.querySelector("nav");
-const menu = document.getElementById("menu");
 const messages = document.getElementById("messages");
 const state = document.getElementById("connection");
 
-/** @type {Omit<Api.SessionState, "views"> & {views?: Api.View[]}} */
+/** @type {Api.SessionState} */
 let session = null;
 let connection = null;
 let views = [];
@@ -128,10 +127,10 @@ async function open() {
   document.body.dataset.role = session.role;
   showSession(session);
   setText(document.getElementById("sign-out"), session.person ? "Use a key" : "Sign out"); // only the proxy can end its session
-  const links = (group) => session.views.filter((one) => one.group === group).map(({ name, title }) => element("a", { href: `#/${name}` }, title));
-  const groups = [...new Set(session.views.map((one) => one.group))];
-  navigation.replaceChildren(...groups.map((one) => element("div", { role: "group", "aria-label": one }, element("span", { "aria-hidden": "true" }, one), links(one))));
+  fillMenu(session.views);
+  markUnused(session.views.filter((one) => !one.is_used).map((one) => one.name));
   connection = session.role === "labeller" ? NO_EVENTS : connect({ told: tellConnection, signedOut: signInAgain });
+  connection.follow("/data/unused-views", (/** @type {Api.UnusedViews} */ answer) => answer && markUnused(answer.names));
   navigate();
 }
 
@@ -199,7 +198,7 @@ document.getElementById("sign-out").addEventListener("click", async () => {
 // --- views -------------------------------------------------------------------------------------
 /**
  * A module that cannot be loaded costs only its own view.
- * @param {Api.View} view
+ * @param {Api.MenuEntry} view
  */
 async function loadView({ name, title, module }) {
   try {
@@ -226,11 +225,7 @@ function navigate() {
   const { name, item } = address();
   const { title, mount } = views.find((one) => one.name === name);
   document.title = [item, title, session.name, "Atoll"].filter(Boolean).join(" · ");
-  setText(menu, title);
-  for (const link of navigation.querySelectorAll("a")) {
-    if (link.getAttribute("href") === `#/${name}`) setAttribute(link, "aria-current", "page");
-    else link.removeAttribute("aria-current");
-  }
+  markCurrent(name);
   if (view.name === name) {
     view.onItem?.(item);
     return;
@@ -238,7 +233,8 @@ function navigate() {
   view.end?.();
   for (const one of messages.querySelectorAll(".bad")) one.remove(); // they are about the view before
   const mine = (view = { name, end: null, onItem: null });
-  const root = element("div", { class: `view ${name}` }, element("h1", { class: "unseen" }, title));
+  const root = element("div", { class: `view ${name}` }, element("h1", {}, title));
+  scrollTo(0, 0);
   main.replaceChildren(root, element("p", { class: "loading", role: "status" }, "Loading …"));
   try {
     const { site, stop } = siteFor(mine, root);
@@ -313,8 +309,6 @@ function siteFor(mine, root) {
   return { site, stop: () => ends.forEach((one) => one()) };
 }
 
-menu.addEventListener("click", () => setAttribute(menu, "aria-expanded", menu.getAttribute("aria-expanded") !== "true"));
-navigation.addEventListener("click", () => setAttribute(menu, "aria-expanded", false));
 window.addEventListener("hashchange", navigate);
 document.querySelector(".skip").addEventListener("click", (event) => {
   event.preventDefault();

@@ -58,6 +58,7 @@ def made(folder, store: Store, *, port: int, is_local: bool = True, admin_routes
         commands=None,
         members=list,
         admin_routes=admin_routes,
+        is_used=lambda _: True,
         views=(),
         view_routes=tuple,
     )
