@@ -4,7 +4,8 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from agent.cli.serve.start import default_name, start_serving
+from agent.cli.models.model_source import default_name
+from agent.cli.serve.start import start_serving
 from agent.client.client import Client
 
 if TYPE_CHECKING:

@@ -32,8 +32,6 @@ GRAPH_BYTES_MAX = 2 << 30
 """Size limit of protobuf files."""
 _HASH = re.compile("[0-9a-f]{40}|[0-9a-f]{64}")
 """Names of files in Hugging Face's cache: SHA-1 of small ones, SHA-256 of large ones."""
-_HUB_NAME = re.compile(r"\w[\w.-]*/\w[\w.-]*(?<!\.onnx)(?<!\.gguf)(?<!\.zip)")
-"""Name of a model at Hugging Face, which other servers download by themselves."""
 _KINDS = (
     (stat.S_ISDIR, "a directory"),
     (stat.S_ISFIFO, "a FIFO"),
@@ -71,10 +69,6 @@ def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
     """
     if path.is_dir() and not path.is_symlink() and len(found := list(path.glob("[!.]*.onnx"))) == 1:
         path = found[0]
-    if _HUB_NAME.fullmatch(path.as_posix()) and not path.parent.exists():
-        raise UsageError(
-            f"there is no directory {path}", mend=f"to download it from Hugging Face, push hf:{path.as_posix()}"
-        )
     with ExitStack() as stack:
         given = _opened(_in_cache(path), stack)
         archive = _archive(given.content)

@@ -10,6 +10,7 @@ from agent.cli.models.formats.task_options import TaskOptions
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.models.hugging_face.model_downloads import GgufDownload
+from agent.cli.models.model_source import resolve_source
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.repeated_options import check_options_repeated, list_lasting_options
 from agent.cli.shared.client import AdminClient
@@ -20,6 +21,8 @@ from agent.foundation.errors import UsageError
 
 def complete_options(options: PushOptions, stack: ExitStack) -> PushOptions:
     """Return the options with what follows from them, after the checks that need neither the site nor a download."""
+    if options.upstream is None:
+        options = replace(options, file=resolve_source(options.file))
     for model_format in list_formats():
         options = model_format.unwrap(options, stack)
     for model_format in list_formats():

@@ -9,7 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from agent.cli.serve.start import default_name, start_serving
+from agent.cli.models.model_source import default_name, resolve_source
+from agent.cli.serve.start import start_serving
 from agent.cli.shared.config_lookup import is_default_site
 from agent.cli.shared.output import clean, print_json
 from agent.foundation.errors import NotFound, UsageError
@@ -30,6 +31,8 @@ def serve(args: argparse.Namespace) -> int:
         raise UsageError(
             "`atoll serve` always uses your local site", mend="publish a model at another site with `atoll model push`"
         )
+    if args.upstream is None:
+        args.file = resolve_source(args.file)
     name = args.name or default_name(args.file, is_upstream=args.upstream is not None)
     options = select_push_options(args)
     for number in (signal.SIGTERM, signal.SIGINT):  # a script starts its background jobs with SIGINT ignored

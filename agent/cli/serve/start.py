@@ -3,7 +3,6 @@
 It imports little, so that it loads on any system, and so that the agent starts while this process loads the rest.
 """
 
-import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,20 +14,6 @@ from agent.foundation.valid_name_patterns import MODEL
 
 if TYPE_CHECKING:
     from agent.cli.serve.served_model import Push, ServedModel
-
-NAME_CHARS_MAX = 64
-
-
-def default_name(model: Path, *, is_upstream: bool = False) -> str:
-    """Return a model's name after its file, its folder, its repository at Hugging Face, or its name at a server."""
-    text = str(model)
-    if is_upstream:
-        name = model.name
-    elif text.startswith("hf:") and not model.exists():
-        name = text.removeprefix("hf:").strip("/").partition("/")[2].partition("/")[0].partition("@")[0]
-    else:
-        name = model.resolve().name if model.is_dir() else model.stem
-    return re.sub(r"[^A-Za-z0-9._-]+", "-", name).strip("._-")[:NAME_CHARS_MAX] or "model"
 
 
 def start_serving(

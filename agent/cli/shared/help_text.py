@@ -122,7 +122,9 @@ def mistyped_options(words: Iterable[str], options: Collection[str]) -> list[str
     return [
         f"There is no option {typed!r:.80}.{_question(by_name[name] for name in names)}"
         for typed in given
-        if typed.startswith("-") and typed not in options and (names := _similar(typed.lstrip("-").lower(), by_name))
+        if typed.startswith("-")
+        and typed not in options
+        and (names := find_similar(typed.lstrip("-").lower(), by_name))
     ]
 
 
@@ -145,11 +147,12 @@ def _meant(parent: str, typed: str, commands: Collection[str]) -> list[str]:
         or [f"{parent} {verb}" for verb in verbs if typed in SYNONYMS.get(verb, "").split()]
         or [command for command in by_meaning if command in below]
         or by_meaning
-        or [f"{parent} {verb}" for verb in _similar(typed, verbs)]
+        or [f"{parent} {verb}" for verb in find_similar(typed, verbs)]
     )
 
 
-def _similar(typed: str, names: Collection[str]) -> list[str]:
+def find_similar(typed: str, names: Collection[str]) -> list[str]:
+    """Return the names of which ``typed`` is the beginning, or a mistyped form."""
     if typed in names:
         return [typed]
     is_long_enough = len(typed) >= PREFIX_CHARS_MIN

@@ -28,11 +28,10 @@ def report(error: AtollError, *, as_json: bool) -> None:
         print(json.dumps({"error": {"what": error.what, "why": error.why, "mend": error.mend}}), file=sys.stderr)
         return
     print(f"atoll: {error.what}", file=sys.stderr)
-    if error.why:
-        lines = error.why.replace("\n", "\n       ")  # each below the first
-        print(f"  why: {lines}", file=sys.stderr)
-    if error.mend:
-        print(f"  try: {error.mend}", file=sys.stderr)
+    for title, text in (("why", error.why), ("try", error.mend)):
+        if text:
+            lines = text.replace("\n", "\n       ")  # each below the first
+            print(f"  {title}: {lines}", file=sys.stderr)
 
 
 def finish() -> None:

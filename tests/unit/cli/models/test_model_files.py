@@ -108,10 +108,3 @@ def test_a_damaged_archive_is_told(folder: Path) -> None:
     path.write_bytes(content[:at] + bytes([content[at] ^ 255]) + content[at + 1 :])
     with pytest.raises(UsageError, match="cannot be read"):
         sizes(path)
-
-
-def test_whoever_names_a_model_of_hugging_face_is_told_how_to_download_it() -> None:
-    with pytest.raises(UsageError, match="push hf:Qwen/Qwen2-0"):
-        opened(Path("Qwen/Qwen2-0")).__enter__()
-    with pytest.raises(UsageError, match=r"models/double\.onnx cannot be read"):
-        opened(Path("models/double.onnx")).__enter__()

@@ -1,9 +1,6 @@
-from pathlib import Path
-
 import pytest
 
 from agent.cli.parser import parse
-from agent.cli.serve.start import default_name
 from agent.cli.shared import config_lookup, context_choice
 from agent.cli.shared.local_site_folder import own_local_site
 from agent.client import UsageError, serve
@@ -13,20 +10,6 @@ from agent.drivers.system import platforms
 @pytest.fixture(autouse=True)
 def own_state(monkeypatch, tmp_path):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-
-
-@pytest.mark.parametrize(
-    ("model", "name"),
-    [
-        ("models/scan.v2.onnx", "scan.v2"),
-        ("_my model (1).gguf", "my-model-1"),
-        ("模型.onnx", "model"),
-        ("hf:Qwen/Qwen2.5-0.5B", "Qwen2.5-0.5B"),
-        ("hf:owner/name@refs/pr/1/file.gguf", "name"),
-    ],
-)
-def test_a_model_is_named_after_its_source(model, name):
-    assert default_name(Path(model)) == name
 
 
 def test_other_systems_are_refused_before_anything_is_written(monkeypatch, tmp_path):
