@@ -31,7 +31,6 @@ from agent.features.web_ui.daemon.history.curves import Curves
 from agent.features.web_ui.daemon.history.machine_readings import read_machine
 from agent.features.web_ui.daemon.history.site_history import READ_EVERY_S, WRITE_EVERY_S, SiteHistory
 from agent.features.web_ui.drivers.history_file import PERIODS, STEP_MODELS_MAX, HistoryFile
-from agent.features.web_ui.gateway.history_counts import HistoryCounts
 from agent.gateway.core.control_channel import MODELS_EVERY_S
 from agent.gateway.core.request_reports import RequestReports
 from agent.wire.gateway_control_messages import FROM_GATEWAY
@@ -87,7 +86,7 @@ async def costs(title: str, path: Path, models: int, requests: Requests) -> list
     whole = Point(requests, requests, *[60_000] * 6, 50.0, 50.0)
     steps = sorted({at for period in PERIODS.values() for at in period.starts(now)})
     file.add({at: {WHOLE_SITE: whole, **points} for at in steps}, now)
-    history, counts = SiteHistory(file, lambda: now), RequestReports(0.0, [HistoryCounts()])
+    history, counts = SiteHistory(file, lambda: now), RequestReports(0.0)
     traffic = MeshTraffic(lambda: NOTHING)
     before = read_machine(traffic.read, 0.0, None)
     written, began_s = psutil.Process().io_counters().write_chars, time.process_time()

@@ -3,16 +3,17 @@
 import argparse
 import itertools
 
+from agent.cli.cluster.status_models import describe_models, describe_requests
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, size, span, utc
 from agent.wire.answers.models import GpuUse
-from agent.wire.answers.status import Certificate, Link, Network, Process, Status
+from agent.wire.answers.status import Certificate, JobBrief, Link, Network, Process, Status
 
 SCREEN_LINES = 24
 GPU_MODELS_MAX = 4
 """Names that fit the line of a GPU."""
 LINES_PER_LIST_MAX = 3
-"""Lines for each list (processes, workers, models, jobs). With the other lines, the lists then fill a screen."""
+"""Lines for each list (jobs, processes, workers). The models get as many, or else the rest of the screen."""
 
 
 def status(args: argparse.Namespace) -> int:
@@ -39,7 +40,7 @@ def lines(answer: Status) -> list[str]:
     place = ", ".join(map(clean, (answer.region, answer.tier, answer.jurisdiction)))
     counts = f"{members.alive} alive, {members.suspect} suspect, {members.dead} dead, {members.left} left"
     age = span(answer.uptime_s)
-    found = [
+    above = [
         f"{clean(answer.name)} is {clean(answer.state)} (up {age}, Atoll {clean(answer.version)})",
         *(f"  note     {clean(reason)}" for reason in answer.reasons[:LINES_PER_LIST_MAX]),
         f"site      {clean(answer.site[:16])}  {place}",
@@ -47,43 +48,37 @@ def lines(answer: Status) -> list[str]:
         *_network(answer.network),
         *_link(answer.link),
         f"http      {clean(answer.http)}",
+        f"requests  {describe_requests(answer.requests)}",
+    ]
+    below = [
+        *_list("job", [*map(_job, answer.jobs)]),
+        *(f"store     {clean(finding)}" for finding in answer.store[:LINES_PER_LIST_MAX]),
         f"identity  {_certificate(answer.certificate)}",
         f"hardware  {clean(hardware.profile)} ({clean(hardware.why)}); {provided}" + _sensor_readings(answer),
     ]
     if traffic := answer.traffic:  # older sites do not count it
         sent, received = size(traffic.sent_bytes), size(traffic.received_bytes)
-        found.append(f"traffic   {sent} to other sites and {received} from them this month")
-    found += _list(
-        "process",
-        [
-            f"{clean(row.name)} {clean(row.state)}"
-            f"  pid {clean(row.pid)}, {size(row.rss_bytes or 0)}, {row.restarts} restarts" + _text_memory(row)
-            for row in answer.processes
-            if row.worker is None
-        ],
-    )
-    found += _list("worker", [_worker(row) for row in answer.processes if row.worker is not None])
-    found += _list(
-        "model",
-        [
-            f"{clean(row.name)}:{clean(row.version)} {clean(row.state)}"
-            + (f" on {clean(row.device)}" if row.device else "")
-            + (f"  {clean(row.fallback)}" if row.fallback else "")
-            + (f"  {clean(row.reason)}" if row.reason else "")
-            for row in sorted(answer.models, key=lambda row: row.state == "ready")
-        ],
-    )
-    found += _list(
-        "job",
-        [
-            f"{clean(row.id)} {clean(row.state)}  round {row.round}/{row.rounds},"
-            f" election {row.epoch}, aggregator {clean(row.aggregator)}"
-            for row in answer.jobs
-        ],
-    )
-    found += [f"store     {clean(finding)}" for finding in answer.store[:LINES_PER_LIST_MAX]]
+        below.append(f"traffic   {sent} to other sites and {received} from them this month")
+    below += _list("process", [_process(row) for row in answer.processes if row.worker is None])
+    below += _list("worker", [_worker(row) for row in answer.processes if row.worker is not None])
+    room = max(LINES_PER_LIST_MAX, SCREEN_LINES - len(above) - len(below))
+    found = [*above, *_list("model", describe_models(answer), room), *below]
     gpus = answer.gpus  # older sites do not tell them
     return found[:SCREEN_LINES] + _list("gpu", [*map(_gpu, gpus)], len(gpus))
+
+
+def _job(row: JobBrief) -> str:
+    return (
+        f"{clean(row.id)} {clean(row.state)}  round {row.round}/{row.rounds},"
+        f" election {row.epoch}, aggregator {clean(row.aggregator)}"
+    )
+
+
+def _process(row: Process) -> str:
+    return (
+        f"{clean(row.name)} {clean(row.state)}"
+        f"  pid {clean(row.pid)}, {size(row.rss_bytes or 0)}, {row.restarts} restarts" + _text_memory(row)
+    )
 
 
 def _gpu(row: GpuUse) -> str:

@@ -1,6 +1,6 @@
 """What the web UI adds to the core."""
 
-from agent.foundation.feature_manifest import Commands, Daemon, Manifest, OnDemand, Part, Verb
+from agent.foundation.feature_manifest import Commands, Daemon, Manifest, OnDemand, Verb
 
 MANIFEST = Manifest(
     commands=Commands("cli/commands.txt", verbs=(Verb("ui", "Get started", meanings="dashboard web gui"),)),
@@ -12,5 +12,4 @@ MANIFEST = Manifest(
         stage="late",
     ),
     state=("daemon.history.stores:STORES",),
-    parts=(Part("RequestCounter", "gateway.history_counts:HistoryCounts"),),
 )

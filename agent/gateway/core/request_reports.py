@@ -1,34 +1,19 @@
-"""Collects the next report of requests to the control process: their residency labels, and what features count."""
+"""Collects the next report of requests to the control process: their residency labels, and their counts."""
 
-from collections.abc import Callable, Sequence
-from typing import TypeAlias
+from collections.abc import Callable
 
+from agent.gateway.core.history_counts import HistoryCounts
 from agent.wire.gateway_control_messages import RequestsEnded
-from agent.wire.history_points import Requests
 from agent.wire.origin import RESTRICTIONS_MAX, UNKNOWN, Origin
-
-ModelCounts: TypeAlias = tuple[str, Requests, Requests]
-"""A model's name, with its own and its received requests."""
-
-
-class RequestCounter:
-    """Counts nothing. A feature's subclass counts the requests that end."""
-
-    def note(self, model: str, status: int, took_s: float, *, is_received: bool) -> None:
-        """Count a request for ``model``, or for ``WHOLE_SITE``."""
-
-    def take(self) -> Sequence[ModelCounts]:
-        """Return what was counted since the last call."""
-        return ()
 
 
 class RequestReports:
-    """The labels restrict the site's log, so they are reported also if nothing counts."""
+    """The labels restrict the site's log, its status and its history."""
 
-    def __init__(self, now: float, counter: RequestCounter) -> None:
+    def __init__(self, now: float) -> None:
         """``now``: monotonic seconds."""
         self._since = now
-        self._counter = counter
+        self._counter = HistoryCounts()
         self._origins: dict[tuple[str, ...], Origin] = {}
         self._known_labels: set[tuple[str, ...]] = set()
         self.on_new_label: Callable[[], None] = lambda: None

@@ -26,7 +26,7 @@ from agent.gateway.core.dead_peer_cancellation import PeerFailures
 from agent.gateway.core.demand_observer import DemandObserver
 from agent.gateway.core.limit_stage import LimitStage
 from agent.gateway.core.metrics import GatewayMetrics, QueueMetrics, VersionCounts
-from agent.gateway.core.request_reports import RequestCounter, RequestReports
+from agent.gateway.core.request_reports import RequestReports
 from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.core.usage_observer import UsageObserver
@@ -90,7 +90,7 @@ class SiteState:
         self.metrics = GatewayMetrics()
         self.version_counts: dict[bytes, VersionCounts] = {}
         """Runs of the models that this site is to serve, by key."""
-        self.history = RequestReports(monotonic_s(), load_part(RequestCounter)())
+        self.history = RequestReports(monotonic_s())
         self.usage = load_part(UsageObserver)()
         self.queue_metrics = QueueMetrics()
         self.batch_max: dict[str, int] = {}

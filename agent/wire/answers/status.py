@@ -117,6 +117,48 @@ class ModelsStatus(JsonObject):
     """A path; empty: the port has no TLS."""
 
 
+class RequestFigures(JsonObject):
+    """Requests that have ended at one site: those of its applications, wherever they ran, and forwarded ones."""
+
+    count: int
+    per_second: float
+    failed: int
+    """With a status of 500 to 599."""
+    rejected: int
+    """With a status of 400 to 499."""
+    p50_ms: float | None
+    """Of the successful requests, from their arrival to the end of their response; None without any."""
+    p99_ms: float | None
+
+
+class ModelTraffic(RequestFigures):
+    """The requests for all versions of one model."""
+
+    name: str
+
+
+class SiteRequests(JsonObject):
+    """The requests of about the last minute."""
+
+    not_measured: str
+    """Why there are no figures, and so none of the other keys; empty if there are."""
+    window_s: float = 0.0
+    """The time that the figures cover."""
+    age_s: float = 0.0
+    """The time since the end of that window."""
+    total: RequestFigures | None = None
+    models: Sequence[ModelTraffic] = ()
+    """Those with failed requests first, then the busiest."""
+    has_all_models: bool = False
+    """A model that is not listed had no requests."""
+
+
+class RequestsStatus(JsonObject):
+    """The part of the status about requests. Releases up to 0.5 lack it."""
+
+    requests: SiteRequests | None = None
+
+
 class JobBrief(JsonObject):
     """A training job, as far as the status prints it."""
 
@@ -288,6 +330,7 @@ class Status(
     SiteState,
     HardwareStatus,
     ModelsStatus,
+    RequestsStatus,
     JobsStatus,
     TrustStatus,
     MeshStatus,

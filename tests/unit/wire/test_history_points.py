@@ -7,7 +7,6 @@ import msgpack
 import numpy as np
 import pytest
 
-from agent.features.web_ui.gateway.history_counts import HistoryCounts
 from agent.foundation.errors import Malformed
 from agent.gateway.core.request_reports import RequestReports
 from agent.wire.history_points import BOUNDS_S, NO_REQUESTS, Point, Requests
@@ -15,7 +14,7 @@ from agent.wire.messagepack_codec import pack, unpack
 
 
 def counted(durations_s: list[float]) -> Requests:
-    counts = RequestReports(0.0, HistoryCounts())
+    counts = RequestReports(0.0)
     counts.note("m", 500, 1.0)
     for took_s in durations_s:
         counts.note("m", 200, took_s)

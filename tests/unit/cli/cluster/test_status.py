@@ -35,10 +35,10 @@ def test_the_reason_stands_right_below_the_state(canned: "CannedSite", atoll: "A
     assert atoll("status").out.splitlines()[1] == "  note     no other site is heard"
 
 
-def test_however_much_there_is_it_fits_a_screen(canned: "CannedSite", atoll: "Atoll") -> None:
+def test_however_much_there_is_it_fits_a_screen(canned: "CannedSite") -> None:
     answer = _plenty(canned.state_now())
     assert len(status.lines(Status.read(answer))) <= 24
-    assert "and 7 more" in atoll("status").out
+    assert "and 448 more" in "".join(status.lines(Status.read(answer)))
 
 
 @pytest.mark.parametrize(

@@ -1,18 +1,21 @@
-"""Counts the requests that have ended since the last report for the site's history."""
+"""Counts the requests that have ended since the last report for the site's status and history."""
 
 from bisect import bisect_left
 from collections import defaultdict
+from typing import TypeAlias
 
-from agent.gateway.core.request_reports import ModelCounts, RequestCounter
 from agent.logic.serving.error_responses import CLIENT_ERROR, SERVER_ERROR
 from agent.wire.gateway_control_messages import ENDED_MODELS_MAX
 from agent.wire.history_points import BOUNDS_S, NO_REQUESTS, WHOLE_SITE, Requests
+
+ModelCounts: TypeAlias = tuple[str, Requests, Requests]
+"""A model's name, with its own and its received requests."""
 
 _FAILED, _REJECTED = -1, -2
 _LAST = len(BOUNDS_S) - 1
 
 
-class HistoryCounts(RequestCounter):
+class HistoryCounts:
     """Reports hold differences, not totals, so a gateway that restarts needs no special care."""
 
     def __init__(self) -> None:

@@ -1,1 +1,0 @@
-"""Counts requests for the history."""
