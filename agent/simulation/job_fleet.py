@@ -161,6 +161,7 @@ class Fleet:
         site.is_writing = False
         site.labels.clear()
         site.forgotten.clear()
+        site.arriving.clear()
         site.asked.clear()
         site.callers.clear()
         self.views_change()

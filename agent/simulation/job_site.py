@@ -126,6 +126,7 @@ class JobSite:
     """Job, round and key of the vectors that it keeps for secure sums."""
     barred_because: str = ""
     labels: BlobLabels = field(default_factory=BlobLabels)
+    arriving: set[Digest] = field(default_factory=set)
     forgotten: set[Digest] = field(default_factory=set)
     """Blobs that machines no longer see as held, though their removal waits for the disk, as in the real site."""
     view: set[int] = field(default_factory=set)

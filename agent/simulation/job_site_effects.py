@@ -64,6 +64,10 @@ class SimulatedContext:
         """Whether the blob is on the disk."""
         return digest in self._site.blobs and digest not in self._site.forgotten
 
+    def is_arriving(self, digest: Digest) -> bool:
+        """Whether the blob is on its way over a link with a rate."""
+        return digest in self._site.arriving
+
     def refusal(self, job: Job) -> str:
         """Idle sites refuse; other sites refuse until they may run the job's code."""
         if self._site.is_idle:
@@ -187,14 +191,14 @@ class SimulatedEffects:
 
     def fetch(self, site: JobSite, digest: Digest, sources: Sequence[SiteId]) -> None:
         """Fetch the blob from any source that is connected, has it, and may share it."""
+        if digest in site.arriving:
+            return  # joins the running fetch
         takes_s = self._takes_s(site, digest)
         boot = site.boot_epoch
         fails = self.fails(self._fleet.scenario.fetch_failure)
 
-        def end() -> None:
-            if not self._fleet.lives(site, boot):
-                return
-            has_source = any(
+        def has_source() -> bool:
+            return any(
                 other.is_up
                 and digest in other.blobs
                 and other.labels.allows(digest, site.id)
@@ -202,13 +206,20 @@ class SimulatedEffects:
                 and not self._fleet.network.paused_until(other.index)
                 for other in (self._fleet.sites[self._fleet.index[source]] for source in sources)
             )
-            if digest in site.blobs or (has_source and not fails):
+
+        def end() -> None:
+            if not self._fleet.lives(site, boot):
+                return
+            site.arriving.discard(digest)
+            if digest in site.blobs or (has_source() and not fails):
                 site.blobs.add(digest)
                 self._fleet.later(site, self._fleet.network.now, job_events.BlobStored(digest))
             else:
                 missing = job_events.BlobFailed(digest, "no source")
                 self._fleet.later(site, self._fleet.network.now, missing)
 
+        if self._fleet.scenario.link_bytes_per_s and has_source():
+            site.arriving.add(digest)
         self._fleet.network.call_at(self._fleet.network.now + takes_s, end)
 
     def size(self, digest: Digest) -> float:  # noqa: ARG002 - a measurement looks at it

@@ -250,6 +250,8 @@ class Declined(Struct):
     reason: Annotated[str, AtMost(400)]
     is_withheld: bool = omitted(False)
     """A residency or a privacy floor forbids the answer to ``SiteAsked``. Releases before 0.5 never set it."""
+    is_arriving: bool = omitted(False)
+    """The answer to a call with ``is_probe``: the blobs that it needs are arriving, so repeat it."""
 
 
 # --- the register (CASPaxos) ---------------------------------------------------------------------
@@ -413,6 +415,8 @@ class NoticeReply(Struct):
     """The answer to ``count_for``; see ``EgressPolicy.told_new_rows``."""
     is_spent: bool = omitted(False)
     """The data set's privacy budget does not cover that cycle."""
+    is_downloading: bool = omitted(False)
+    """The files that the site is to train from, or to evaluate, are arriving there."""
 
 
 class Volunteer(Struct):
@@ -516,6 +520,8 @@ class SumRange(Struct):
     part: Annotated[int, Range(0, RANGES_MAX - 1)]
     parts: Annotated[int, Range(1, RANGES_MAX)]
     summands: Annotated[tuple[Summand, ...], AtMost(MEMBERS_MAX)]
+    is_probe: bool = omitted(False)
+    """As in ``Keep``."""
 
 
 class RangeSummed(Struct):
@@ -539,6 +545,8 @@ class Keep(Struct):
 
     job: JobName
     blobs: Annotated[tuple[BlobDigest, ...], AtMost(8)]
+    is_probe: bool = omitted(False)
+    """The last call has timed out: if the blobs are still arriving, say so at once (``Declined.is_arriving``)."""
 
 
 class Watch(Struct):

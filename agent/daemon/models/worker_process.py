@@ -149,8 +149,8 @@ class WorkerProcess:
         with closed_afterwards() as descriptors:
             try:
                 message = await files.open(version, providers, descriptors, judged)
-            except (Corruption, NotFound):
-                return BlobDamaged(version.blobs[len(descriptors)])
+            except (Corruption, NotFound) as error:
+                return BlobDamaged(version.blobs[len(descriptors)], is_missing=isinstance(error, NotFound))
             except AttemptFailed as error:
                 return ModelFailed(key, str(error))
             except (AtollError, OSError) as error:

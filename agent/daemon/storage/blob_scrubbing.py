@@ -61,7 +61,7 @@ class BlobScrubbing:
         # A file must be missing twice, because it may have arrived just after the listing.
         missed_before, self._missing = self._missing, {digest for digest in self._held if digest not in files}
         for digest in sorted(missed_before & self._missing):
-            self._feed(BlobDamaged(digest))
+            self._feed(BlobDamaged(digest, is_missing=True))
         for digest in self._scrub.due(files, now, self._blobs.verified()):
             await self._check(digest, files[digest])
 

@@ -21,8 +21,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, Voters
 from agent.logic.election.committee_selection import next_committee
-from agent.logic.federation.state.blob_pins import KEEP_TIMEOUT_S
-from agent.logic.federation.state.effect_queue import JobEnv, seats_of, sources
+from agent.logic.federation.state.effect_queue import JobEnv, Then, seats_of, sources
 from agent.logic.federation.state.events import FetchBlob, Label, Recovered
 from agent.logic.federation.state.job_register import Committed, Outcome, Register
 from agent.logic.federation.state.job_register_transitions import (
@@ -36,6 +35,7 @@ from agent.logic.federation.state.job_register_transitions import (
     replace_member,
     superseding,
 )
+from agent.logic.federation.state.transfer_calls import ask_to_keep
 from agent.wire.mesh_calls import Done, Keep, Read, ReadReply, Reply
 
 READ_TIMEOUT_S = 5.0
@@ -164,7 +164,13 @@ class CommitteeChange:
         if by == self._me or not blobs:
             self._change(change, now)
         else:
-            self._outbox.ask(by, Keep(self._job.id, blobs), KEEP_TIMEOUT_S, kept)
+            self._ask_to_keep(by, blobs, now, kept)
+
+    def _ask_to_keep(self, site: SiteId, blobs: tuple[Digest, ...], now: float, then: Then) -> None:
+        def on_arriving(_now: float) -> None:
+            self.trouble = "the job's parameters are being copied to the new committee"
+
+        ask_to_keep(self._outbox, site, Keep(self._job.id, blobs), now, then, lambda: not self._is_over, on_arriving)
 
     def _fetch_first(self, missing: list[Digest], now: float) -> None:
         """An aggregator that took over during a rest has had no other reason to fetch these."""
@@ -309,8 +315,7 @@ class CommitteeChange:
                 self.trouble = "no majority of the new committee has stored the job's parameters"
 
         for site in sorted(waiting):
-            message = Keep(self._job.id, tuple(sorted(best.blobs)))
-            self._outbox.ask(site, message, KEEP_TIMEOUT_S, partial(answered, site))
+            self._ask_to_keep(site, tuple(sorted(best.blobs)), now, partial(answered, site))
 
     # --- the register ----------------------------------------------------------------------------
     def _change(

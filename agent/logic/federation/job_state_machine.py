@@ -1091,6 +1091,14 @@ class JobMachine:
         own = self.participant.gave_up_on if isinstance(self.participant, Participant) else None
         return self._evaluator.gave_up_on or own
 
+    def _with_progress(self, reply: mesh_calls.NoticeReply) -> mesh_calls.NoticeReply:
+        """Add how far this site is with the open round."""
+        if (progress := self.participant.progress) is not None:
+            reply = replace(reply, samples=progress.samples, done=progress.done, is_queued=progress.is_queued)
+        if isinstance(self.participant, Participant) and self.participant.is_downloading:
+            reply = replace(reply, is_downloading=True)
+        return reply
+
     def _noticed(self, call: int, sender: SiteId, notice: mesh_calls.Notice, now: float) -> None:
         reason = self._refusal()
         if notice.epoch and notice.evaluate is None:  # without an epoch, an operator only asks
@@ -1100,8 +1108,8 @@ class JobMachine:
                 self.participant.invited(notice.round + 1, now)
         awaits_approval = bool(reason) and self._context.awaits_approval(self.job)
         reply = mesh_calls.NoticeReply(not reason, reason, awaits_approval=awaits_approval)
-        if not reason and (progress := self.participant.progress) is not None:
-            reply = replace(reply, samples=progress.samples, done=progress.done, is_queued=progress.is_queued)
+        if not reason:
+            reply = self._with_progress(reply)
         if not notice.epoch and self.job.privacy.secure_sum:
             reply = replace(reply, gave_up_on=self._gave_up_on())
         if notice.evaluate is not None and not reason:

@@ -11,11 +11,11 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.election.committee_selection import choose_standbys
-from agent.logic.federation.state.blob_pins import KEEP_TIMEOUT_S
 from agent.logic.federation.state.effect_queue import JobEnv, seats_of, sources
 from agent.logic.federation.state.events import FetchBlob, ForgetBlob, Label, Persist
 from agent.logic.federation.state.job_register import Register
 from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.logic.federation.state.transfer_calls import KEEP_TIMEOUT_S
 from agent.wire.membership_records import Counter, Site
 from agent.wire.mesh_calls import Keep
 from agent.wire.messagepack_codec import pack

@@ -103,6 +103,7 @@ class SiteJobContext:
         identities: KnownIdentities,
         settings: SiteCapabilities,
         held: set[Digest],
+        arriving: set[Digest],
         reachability: Reachability,
         unix_s: Callable[[float], float],
         code: CodePermission,
@@ -111,7 +112,7 @@ class SiteJobContext:
         lost_s: float,
         protections: JobProtections,
     ) -> None:
-        """``held`` is the site's own set of complete blobs, which it keeps up to date.
+        """``held`` and ``arriving`` are the site's own sets of blobs, which it keeps up to date.
 
         ``lost_s``: see ``StoredState``.
         """
@@ -121,7 +122,7 @@ class SiteJobContext:
         self._unix_s = unix_s
         self._me, self._identity = identity.site, identity
         self._swim, self._identities, self.settings = swim, identities, settings
-        self._held, self._reachability = held, reachability
+        self._held, self._arriving, self._reachability = held, arriving, reachability
         self.is_draining = False
         self.is_double = False
         """True if another process uses this site's key; both could then run the same round."""
@@ -166,6 +167,10 @@ class SiteJobContext:
     def is_held(self, digest: Digest) -> bool:
         """Whether the blob is complete here."""
         return digest in self._held
+
+    def is_arriving(self, digest: Digest) -> bool:
+        """See ``JobContext``."""
+        return digest in self._arriving
 
     def refusal(self, job: Job) -> str:
         """Why this site does not train for ``job``; empty if it does."""

@@ -52,6 +52,7 @@ from agent.logic.site.site_events_and_effects import (
     AccuracyChecked,
     Ask,
     BackComparisonEnded,
+    BlobArriving,
     BlobDamaged,
     BlobFailed,
     BlobLoaded,
@@ -240,6 +241,8 @@ class Site:
         self.reachability, self.inbound = members.reachability, members.inbound
         self.planner, self.gossip_paths = members.planner, members.gossip_paths
         self.held: set[Digest] = set(stored.blobs)
+        self.arriving: set[Digest] = set()
+        """See ``BlobArriving``."""
         self.throttled = Throttled(0, "")
         self.code_permission = CodePermission(
             stored.approved_code,
@@ -259,6 +262,7 @@ class Site:
             identities,
             settings,
             self.held,
+            self.arriving,
             self.reachability,
             self._cluster_wall_s,
             self.code_permission,
@@ -382,13 +386,17 @@ class Site:
                 self._outbox.append(Resolved(token, reasons))
             case TrustFetched(entries):
                 self._members.learn_trust(entries, None, now)
+            case BlobArriving(digest):
+                self.arriving.add(digest)
             case BlobStored(digest):
+                self.arriving.discard(digest)
                 self.blob_retention.stored(digest, now)
                 self.site_blobs.stored(digest, now)
                 self._job_effects(self.site_jobs.blob(event, now), now)
             case BlobFailed(digest) if self.site_blobs.search.goes_on(digest, now):
-                pass
+                self.arriving.discard(digest)
             case BlobFailed(digest, reason):
+                self.arriving.discard(digest)
                 self.blob_retention.fetch_failed(digest)
                 self.site_blobs.spare_files.fetch_failed(digest, reason, now)
                 self.upgrade.fetch_failed(digest, now)
@@ -398,8 +406,8 @@ class Site:
                     self.site_blobs.schedule_rollout_check(now)
                 self._outbox.append(GatewayChanged())
                 self._job_effects(self.site_jobs.blob(event, now), now)
-            case BlobDamaged(digest):
-                self.site_blobs.damaged(digest, now)
+            case BlobDamaged(digest, is_missing):
+                self.site_blobs.damaged(digest, now, is_missing=is_missing)
             case BlobsFull():
                 self.blob_retention.make_room(now)
             case CollectRequested(token, spared):

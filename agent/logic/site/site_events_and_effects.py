@@ -110,10 +110,18 @@ class TrustFetched(Struct):
     entries: tuple[bytes, ...]
 
 
+class BlobArriving(Struct):
+    """A fetch that takes a while has received data. That holds until its ``BlobStored`` or ``BlobFailed``."""
+
+    digest: Digest
+
+
 class BlobDamaged(Struct):
     """The blob on this site's disk is damaged or gone."""
 
     digest: Digest
+    is_missing: bool = False
+    """Its file is gone; nothing suggests that the disk has changed any data."""
 
 
 class BlobsFull(Struct):
@@ -340,6 +348,7 @@ SiteEvent = (
     | BlobFailed
     | TrustSubmitted
     | TrustFetched
+    | BlobArriving
     | BlobDamaged
     | BlobsFull
     | CollectRequested

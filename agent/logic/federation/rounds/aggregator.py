@@ -139,13 +139,15 @@ REASON_CHARS_MAX = 150
 RESIGNED_S = 60.0
 """Time for another site to take over; then this one tries again."""
 STUCK_S = 30.0
-"""If no majority has answered for this long, this site resigns: another one may be able to reach the committee."""
+"""If no majority has answered or received data for this long, this site resigns: another may reach the committee."""
 OUT_OF_REACH_S = 10.0
 """This site resigns after this time if the missing updates are at living sites that it cannot call."""
 BEST_SOUGHT_S = 600.0
 """How long the best round's parameters are looked for: unlike the last ones, a new committee need not have them."""
 OPENING_SOUGHT_S = 120.0
 """How long a new aggregator waits for the first round's metrics, which come last of the whole history."""
+TRANSFERS_LOOK_S = 1.0
+"""How often a round that is overdue checks whether the transfers that it waits for still run."""
 DATE_LOOK_S = 3600.0
 LOOK_PER_SITE_S = 0.0002
 """Time per site between two checks of a large round.
@@ -738,7 +740,10 @@ class Aggregator:
             else:
                 for site in self._cohort.training_progress.to_ask(status.open, now):
                     self._ask_for_progress(site)
-            if now >= status.close_at and self._cohort.have_most_data(status, now):
+            if now >= status.close_at and self._cohort.awaits_transfers(status, now):
+                self._waiting_for += ", whose files are still on their way"
+                again_at = now + TRANSFERS_LOOK_S
+            elif now >= status.close_at and self._cohort.have_most_data(status, now):
                 self._waiting_for += ", which still train on most of the data"
                 again_at = now + ASK_EVERY_S
         if now < again_at:
@@ -765,7 +770,11 @@ class Aggregator:
         begun = self._begun
 
         def answered(reply: Reply | None, now: float) -> None:
-            if begun == self._begun and isinstance(reply, NoticeReply) and reply.samples:
+            if begun != self._begun or not isinstance(reply, NoticeReply):
+                return
+            if reply.is_downloading:
+                self._cohort.downloads(site, now)
+            if reply.samples:
                 self._cohort.training_progress.reported(site, reply.samples, reply.done, now)
 
         if site != self._me and site in self._context.alive():  # regions answer otherwise
@@ -1123,7 +1132,7 @@ class Aggregator:
     # --- securing and committing -----------------------------------------------------------------
     def _secure(self, blobs: tuple[Digest, ...], then: Change, now: float) -> None:
         """Have a majority of the committee keep the blobs before the register names them."""
-        self.phase, self._change, self._stuck_since = "securing", then, now
+        self.phase, self._change = "securing", then
         self._replication.begin(blobs, now)
 
     def _secured(self, now: float) -> None:
@@ -1209,7 +1218,8 @@ class Aggregator:
             return "the job's code may not run here any more, and the export needs it"
         if self.phase in ("securing", "committing"):
             link_s = max(map(self._context.link_s, self._register.voters().everyone), default=0.0)
-            if now - self._stuck_since > link_limit_s(STUCK_S, link_s, TRANSFER_ROUND_TRIPS):
+            since = self._replication.progressed_at if self.phase == "securing" else self._stuck_since
+            if now - since > link_limit_s(STUCK_S, link_s, TRANSFER_ROUND_TRIPS):
                 return "a majority of the committee has not responded for a while"
         if self.phase == "summing":
             return self.sum.resigned_because(now, OUT_OF_REACH_S)

@@ -7,7 +7,7 @@ gets one longer chance; after a second time the round does not wait for it.
 
 A mean must not lack most of the job's data. So the aggregator asks late sites for their progress shortly before it
 would go on without them, and waits as long as sites that hold most of the data make progress. Sites of older
-versions do not report any.
+versions do not report any. Transfers that are running extend the wait too (``Cohort.awaits_transfers``).
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -77,6 +77,10 @@ class SitePaces:
                 self._took_s[site] = max(after_s, self._took_s.get(site, 0.0))
             else:
                 self._took_s.pop(site, None)
+
+    def is_given_up(self, site: SiteId) -> bool:
+        """Whether the site was too late for the last two rounds."""
+        return self._missed.get(site, 0) > 1
 
     def of(self, sites: Collection[SiteId]) -> list[float]:
         """The known round durations of ``sites``."""

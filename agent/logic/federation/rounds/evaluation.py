@@ -19,6 +19,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.answer_checks import FALLBACKS, checked_together
+from agent.logic.federation.rounds.deadline import WAIT_S_MAX
 from agent.logic.federation.rounds.new_rows import RowCounter
 from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.state.effect_queue import JobEnv
@@ -146,6 +147,8 @@ class Evaluator:
             self._outbox.emit(*(Label(blob, self._job.residency) for blob in blobs))
             self._outbox.emit(*(FetchBlob(digest, self._sources()) for digest in sorted(self._missing)))
             self._start_if_here()
+        if any(map(self._context.is_arriving, self._missing)):
+            return replace(self._reply, is_downloading=True)
         return self._reply
 
     def is_signed(self, round_: int, base: Digest, key: SumKey) -> bool:
@@ -217,7 +220,7 @@ class EvaluationRequests:
         self._job, self._me, self._outbox, self._context = env
         self._own, self._done = own, done
         self._notice: Notice | None = None
-        self._until = NEVER
+        self._began_at, self._until = 0.0, NEVER
         self._open: set[SiteId] = set()
         """Sites that have not given their last answer."""
         self._due: list[tuple[float, SiteId]] = []
@@ -282,7 +285,7 @@ class EvaluationRequests:
         """Ask ``sites`` about what ``notice`` names."""
         self.stop()
         patience_s = self._job.round_timeout_s + (0.0 if notice.model is None else FIRST_VERDICT_S)
-        self._notice, self._until = notice, now + patience_s
+        self._notice, self._began_at, self._until = notice, now, now + patience_s
         self._open, self._due = set(sites), sorted((now, site) for site in sites)
         pause_s = min(max(PAUSE.first_s, len(sites) / ASKS_PER_S), PAUSE.max_s)
         self._pauses_s = dict.fromkeys(sites, pause_s)
@@ -332,6 +335,8 @@ class EvaluationRequests:
             self._pool.put(site, reply.counts)
             if reply.verdict in ("agrees", "differs"):
                 self._until = min(self._until, now + self._job.round_timeout_s)
+            if reply.is_downloading and 2 * len(self._open) >= len(self.replies):  # a minority gets no more time
+                self._until = max(self._until, min(now + self._job.round_timeout_s, self._began_at + WAIT_S_MAX))
         if isinstance(reply, NoticeReply) and not reply.is_evaluating:
             self._open.remove(site)
         elif not is_there and is_hopeless:

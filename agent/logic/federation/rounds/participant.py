@@ -293,6 +293,11 @@ class Participant:
             self._awaiting = None
             self._update_offer.retry(now)
 
+    @property
+    def is_downloading(self) -> bool:
+        """Whether the parameters to train from are arriving."""
+        return self._awaiting is not None and self._context.is_arriving(self._awaiting)
+
     def advanced(self, event: Advanced) -> None:
         """Remember the trainer's progress, for an aggregator that waits for it."""
         if self._training is not None and self._training[0] == event.round:

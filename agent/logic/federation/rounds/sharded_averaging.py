@@ -34,6 +34,7 @@ from agent.logic.federation.rounds.update_weighting import CountedUpdate
 from agent.logic.federation.state.effect_queue import SOURCES_MAX, JobEnv
 from agent.logic.federation.state.events import AddMasked, AggregateRange, FetchBlob, ForgetBlob, Label, SendReply
 from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.logic.federation.state.transfer_calls import STILL_ARRIVING, TICK_S, says_arriving
 from agent.logic.training.missing_protection import NO_PRIVACY_FEATURE
 from agent.wire.catalog_documents import RANGES_MAX
 from agent.wire.mesh_calls import Declined, RangeNotSummed, RangeSummed, Reply, Summand, SumRange
@@ -55,8 +56,6 @@ SUM_TIMEOUT_S = 20.0
 """Time-out of a ``SumRange`` call. A site that needs longer goes on, and the next call waits for the same work."""
 TURNS_MAX = 3
 """Times that each site is asked for one range; after that, no site can help."""
-TICK_S = 1.0
-"""A call that ends at least this long before its time-out has failed, not timed out."""
 NEXT_S = 0.01
 PAUSE_S = 0.5
 
@@ -109,7 +108,7 @@ class RangeWorker:
             then(Declined(reason), now)
             return
         # The epoch does not matter: a new aggregator can use what the last one had made.
-        wanted = replace(wanted, epoch=0)
+        is_probe, wanted = wanted.is_probe, replace(wanted, epoch=0, is_probe=False)
         work = next((known for known in self._works if known.wanted == wanted), None)
         if work is None:
             if len(self._works) >= WORKS_MAX:
@@ -121,6 +120,8 @@ class RangeWorker:
         elif work.result is not None:
             self._give(work, work.result)
             then(RangeSummed(work.result), now)
+        elif is_probe and any(map(self._context.is_arriving, work.under_way)):
+            then(STILL_ARRIVING, now)
         else:
             # A site that asks again has given up its earlier call; at most two aggregators ask at a time.
             work.asking = [*work.asking[-1:], then]
@@ -298,7 +299,7 @@ class _Range:
     """Sites that were asked for it so far."""
     joins: int = 0
     began_at: float = 0.0
-    """When the present site was asked first."""
+    """When the present site was asked first, or has last said that its files are arriving."""
     asked_at: float = 0.0
     again_at: float = NEVER
     result: Digest | None = None
@@ -409,10 +410,10 @@ class RangeCoordinator:
                 self._ask(one, site, now)
                 return
 
-    def _ask(self, one: _Range, site: SiteId, now: float) -> None:
+    def _ask(self, one: _Range, site: SiteId, now: float, *, is_probe: bool = False) -> None:
         assert self._wanted is not None, "begun"
         one.site, one.state = site, "asked"
-        wanted = replace(self._wanted, part=one.part or 0, summands=one.summands)
+        wanted = replace(self._wanted, part=one.part or 0, summands=one.summands, is_probe=is_probe)
         number, asks = self._number, (one.asks, one.joins)
 
         def is_current() -> bool:
@@ -460,6 +461,9 @@ class RangeCoordinator:
                 and now - one.began_at < max(self._job.round_timeout_s - SUM_TIMEOUT_S, SUM_TIMEOUT_S)
             ):
                 one.joins += 1
+                self._ask(one, site, now, is_probe=True)
+            case Declined() if says_arriving(reply):
+                one.joins, one.began_at = one.joins + 1, now
                 self._ask(one, site, now)
             case _:
                 self._put_off(one, now)

@@ -20,7 +20,14 @@ from agent.foundation.ids import Digest, SiteId
 from agent.foundation.link_limits import TRANSFER_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.data_comparison import DataComparison
-from agent.logic.federation.rounds.deadline import ASKED_MAX, SitePaces, TrainingProgress, patience_s
+from agent.logic.federation.rounds.deadline import (
+    ASK_EVERY_S,
+    ASKED_MAX,
+    WAIT_S_MAX,
+    SitePaces,
+    TrainingProgress,
+    patience_s,
+)
 from agent.logic.federation.rounds.sampling import RoundSample
 from agent.logic.federation.rounds.sharded_averaging import UPDATES_AT_ONE_SITE
 from agent.logic.federation.rounds.sum_interfaces import SiteSums
@@ -55,7 +62,7 @@ DECLINED_S = 600.0
 GIVEN_UP_MAX = 32
 """When so many sampled sites have given up and none has an update, no more are drawn: the job's code is at fault."""
 FETCH_TIMEOUT_S = 20.0
-"""Time after which a fetch without a result is repeated."""
+"""Time after which a fetch is repeated if it has neither a result nor received any data."""
 FETCHES_TRIED = 3
 """After so many failed fetches an update is out of reach."""
 NO_ANSWER = "no answer"
@@ -91,6 +98,8 @@ class CohortMember:
     asked_at: float = 0.0
     after_s: float = 0.0
     """How long after the round's opening it was sampled; a replacement gets as much time as the others."""
+    downloaded_s: float | None = None
+    """How long after the round's opening it last said that the parameters were still arriving there."""
     is_remote: bool = False
     """True if its update is not fetched here, because other sites average it or it is not masked yet."""
     has_other_terms: bool = False
@@ -336,15 +345,18 @@ class Cohort:
         """Living sites that cannot be invited from here, or whose updates cannot be fetched."""
         alive = self._context.alive()
         unfetched = {
-            entry.site for entry in self.entries.values() if entry.state == "offered" and entry.fetches > FETCHES_TRIED
+            entry.site
+            for entry in self.entries.values()
+            if entry.state == "offered" and entry.fetches > FETCHES_TRIED and not self._is_arriving(entry)
         }
         return tuple(sorted(site for site in self._unanswered | unfetched if site in alive))
 
     def at_work(self) -> int:
-        """The number of living sites that have agreed to train, and have no update yet."""
+        """The number of living sites that have agreed to train and have no update yet, or whose update is arriving."""
         alive = self._context.alive()
         return sum(
-            entry.state == "training" and not entry.region and entry.site in alive for entry in self.entries.values()
+            (entry.state == "training" and not entry.region and entry.site in alive) or self._is_arriving(entry)
+            for entry in self.entries.values()
         )
 
     def region(self, site: SiteId) -> str:
@@ -574,9 +586,12 @@ class Cohort:
                 self._refetch[place] = now + RETRY_MAX_S
             return
         missing = [blob for blob in entry.blobs if not self._context.is_held(blob)]
-        entry.fetches += 1
+        entry.fetches = 1 if self._is_arriving(entry) else entry.fetches + 1
         self._refetch[place] = now + link_limit_s(FETCH_TIMEOUT_S, self._context.link_s(entry.site))
-        self._outbox.emit(*(FetchBlob(blob, (entry.site,)) for blob in missing))
+        self._outbox.emit(*(FetchBlob(blob, (entry.site,)) for blob in missing if not self._context.is_arriving(blob)))
+
+    def _is_arriving(self, entry: CohortMember) -> bool:
+        return entry.state == "offered" and any(map(self._context.is_arriving, entry.blobs))
 
     def _fetched(self, place: SiteId, entry: CohortMember, now: float) -> None:
         entry.state = "fetched"
@@ -624,9 +639,38 @@ class Cohort:
 
     def have_most_data(self, status: CohortStatus, now: float) -> bool:
         """Whether sites that still train have more data than all updates that are here."""
-        offers = (self.entries[place].offer for place in status.fetched)
-        counted = sum(offer.samples for offer in offers if offer is not None)
-        return self.training_progress.have_most(status.open, counted, self.opened_at, now)
+        return self.training_progress.have_most(status.open, self._count_samples(status.fetched), self.opened_at, now)
+
+    def downloads(self, site: SiteId, now: float) -> None:
+        """Note that the round's parameters are still arriving at a site."""
+        if (entry := self.entries.get(site)) is not None:
+            entry.downloaded_s = now - self.opened_at
+
+    def awaits_transfers(self, status: CohortStatus, now: float) -> bool:
+        """Whether an overdue round goes on waiting, because parameters or updates are on their way.
+
+        If that concerns most sites or most data, it waits as long as it takes. For the others it waits until the job's
+        time-out, unless they have been too late twice in a row.
+        """
+        open_s = now - self.opened_at
+        slow = [place for place in status.open if self._is_held_up(self.entries[place], open_s)]
+        if len(slow) >= len(status.fetched) or self._count_samples(slow) > self._count_samples(status.fetched):
+            return open_s < WAIT_S_MAX
+        is_in_time = open_s < min(self._arrived_s, default=0.0) + self._job.round_timeout_s
+        return is_in_time and not all(map(self._paces.is_given_up, slow))
+
+    def _is_held_up(self, entry: CohortMember, open_s: float) -> bool:
+        """Whether the site's update is arriving, or it has not had the usual time since it got the parameters."""
+        if self._is_arriving(entry):
+            return True
+        if entry.downloaded_s is None:
+            return False
+        usual_s = min(patience_s(self._arrived_s), self._job.round_timeout_s)
+        return open_s < entry.downloaded_s + 2 * ASK_EVERY_S + usual_s  # one answer may be lost
+
+    def _count_samples(self, places: Iterable[SiteId]) -> int:
+        offers = (self.entries[place].offer for place in places)
+        return sum(offer.samples for offer in offers if offer is not None)
 
     def left_out(self, counted: Collection[SiteId], now: float) -> tuple[LeftOut, ...]:
         """Participants that are not counted, and why."""

@@ -17,6 +17,7 @@ from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import FetchBlob, ForgetBlob, Label, SendReply
 from agent.logic.federation.state.job_register import Register
 from agent.logic.federation.state.job_register_transitions import Contributions, JobValue
+from agent.logic.federation.state.transfer_calls import KEEP_TIMEOUT_S, STILL_ARRIVING, ask_to_keep
 from agent.wire.mesh_calls import Declined, Done, Keep, Reply
 
 KEEPING_MAX = 64
@@ -29,8 +30,6 @@ GUESTS_MAX = 24
 """Most blobs kept for sites that are not known to be the aggregator: 8 each for three sites that may soon be.
 Any member of the mesh may ask, and the blobs stay until the job is over."""
 
-KEEP_TIMEOUT_S = 20.0
-"""Time-out of a ``Keep`` call. A member that needs longer goes on fetching, and the next call waits for that fetch."""
 RETRY = Backoff(first_s=0.5, max_s=8.0)
 REFUSALS_COUNTED_MAX = 16
 
@@ -91,13 +90,19 @@ class BlobPins:
         missing = {blob for blob in message.blobs if not self._context.is_held(blob)}
         if not missing:
             self._kept(call, message.blobs)
+        elif message.is_probe and any(map(self._context.is_arriving, missing)):
+            earlier = [number for number, (_, blobs) in self._keep_calls.items() if blobs == message.blobs]
+            for number in earlier:
+                del self._keep_calls[number]
+            self._outbox.emit(*(SendReply(number, STILL_ARRIVING) for number in (*earlier, call)))
         elif len(self._keep_calls) >= KEEPING_MAX:
             self._outbox.emit(SendReply(call, Declined(f"{KEEPING_MAX} calls to keep are under way")))
         else:
             self._keep_calls[call] = missing, message.blobs
             residency = self._job.residency
             self._outbox.emit(*(Label(blob, residency) for blob in sorted(missing)))
-            self._outbox.emit(*(FetchBlob(blob, (sender,)) for blob in sorted(missing)))
+            to_fetch = (blob for blob in sorted(missing) if not self._context.is_arriving(blob))
+            self._outbox.emit(*(FetchBlob(blob, (sender,)) for blob in to_fetch))
 
     def _take_in(self, sender: SiteId, blobs: tuple[Digest, ...]) -> None:
         """Promise to keep ``blobs``; only a few if the sender is not known to aggregate."""
@@ -258,6 +263,10 @@ class Replication:
         """Number of calls of ``begin`` and ``stop``: replies to earlier requests are ignored."""
         self._kept: set[SiteId] = set()
         self._asking: set[SiteId] = set()
+        self._receiving: set[SiteId] = set()
+        """Those of ``_asking`` that have said that the blobs are arriving."""
+        self.progressed_at = 0.0
+        """When the copying began, or when a majority was last known to have or to receive the blobs."""
         self._refusals = 0
         self._again_at = NEVER
 
@@ -266,6 +275,7 @@ class Replication:
         self.stop()
         self.blobs, self._is_open = blobs, True
         self._kept, self._asking, self._refusals = {self._me}, set(), 0
+        self._receiving, self.progressed_at = set(), now
         self.look_again(now)
 
     def stop(self) -> None:
@@ -280,17 +290,26 @@ class Replication:
         for site in self._register.voters().everyone:
             if site not in self._kept | self._asking:
                 self._asking.add(site)
-                self._ask(site)
+                self._ask(site, now)
         self._again_at = now + KEEP_TIMEOUT_S
         self._end_if_kept(now)
 
-    def _ask(self, site: SiteId) -> None:
+    def _ask(self, site: SiteId, asked_at: float) -> None:
         number = self._number
 
+        def is_wanted() -> bool:
+            return number == self._number and self._is_open
+
+        def on_arriving(now: float) -> None:
+            self._receiving.add(site)
+            if self._register.voters().have(self._kept | self._receiving):
+                self.progressed_at = now
+
         def answered(reply: Reply | None, now: float) -> None:
-            if number != self._number or not self._is_open:
+            if not is_wanted():
                 return
             self._asking.discard(site)
+            self._receiving.discard(site)
             if isinstance(reply, Done):
                 self._kept.add(site)
                 self._end_if_kept(now)
@@ -299,7 +318,7 @@ class Replication:
             pause_s = RETRY.pause_s(self._refusals // len(self._register.members))
             self._again_at = min(self._again_at, now + pause_s)
 
-        self._outbox.ask(site, Keep(self._job.id, self.blobs), KEEP_TIMEOUT_S, answered)
+        ask_to_keep(self._outbox, site, Keep(self._job.id, self.blobs), asked_at, answered, is_wanted, on_arriving)
 
     def _end_if_kept(self, now: float) -> None:
         if self._is_open and self._register.voters().have(self._kept):

@@ -48,6 +48,10 @@ class JobContext(Signer, Protocol):
         """Whether the blob is complete on this site's disk."""
         ...
 
+    def is_arriving(self, digest: Digest) -> bool:
+        """Whether a fetch of the blob runs and has received data. A fetch whose data stops ends by itself."""
+        ...
+
     def refusal(self, job: Job) -> str:
         """Why this site takes no part in the job's training; empty if it does."""
         ...

@@ -103,6 +103,10 @@ class RegionContext:
         """See ``JobContext``."""
         return self._around.is_held(digest)
 
+    def is_arriving(self, digest: Digest) -> bool:
+        """See ``JobContext``."""
+        return self._around.is_arriving(digest)
+
     def refusal(self, job: Job) -> str:  # noqa: ARG002 - the protocol's shape
         """As for the whole job, which operators name in their settings."""
         return self._around.refusal(self._whole)

@@ -523,7 +523,7 @@ class SiteBlobs:
             self.schedule_update(now)
         self._emit(GatewayChanged())
 
-    def damaged(self, digest: Digest, now: float) -> None:
+    def damaged(self, digest: Digest, now: float, *, is_missing: bool = False) -> None:
         """A blob on this disk is damaged or gone: fetch it again from another site.
 
         May be called again while no site has sent it.
@@ -532,7 +532,7 @@ class SiteBlobs:
             self.held.discard(digest)
             self.damaged_here.add(digest)
             self.copy_repair.file_changed(digest, now)
-            text = f"blob {short(digest)} is damaged on this site's disk"
+            text = f"blob {short(digest)} is {'missing from' if is_missing else 'damaged on'} this site's disk"
             self._emit(LogMessage(text, is_warning=True))
             if self.site_models.damaged(digest):
                 for effect in self.site_models.advance(now):

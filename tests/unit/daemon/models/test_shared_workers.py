@@ -201,7 +201,7 @@ async def test_a_model_whose_bytes_are_gone_is_to_be_fetched_again(rig: Rig) -> 
     version = ModelVersion("m", "1", Digest(b"\7" * 32), 7, "onnx", ())
     rig.workers.model(LoadModel(KEY, version))
     await rig.settled()
-    assert rig.events[-1] == BlobDamaged(version.manifest)
+    assert rig.events[-1] == BlobDamaged(version.manifest, is_missing=True)
     await rig.workers.stop()
 
 

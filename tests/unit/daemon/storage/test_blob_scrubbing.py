@@ -41,13 +41,13 @@ async def test_a_flipped_bit_is_found_while_the_site_runs(found):
     assert found.store.list() == [other]
 
 
-async def test_a_deleted_file_is_reported_as_damaged(found):
+async def test_a_deleted_file_is_reported_as_missing(found):
     deleted, kept = await found.store.put_bytes(b"deleted"), await found.store.put_bytes(b"kept")
     scrubbing = BlobScrubbing(found.store, set, found.fed.append, Random(1), {deleted, kept})
     found.store.path(deleted).unlink()
     await scrubbing.check_due()
     await scrubbing.check_due()
-    assert found.fed == [BlobDamaged(deleted)]
+    assert found.fed == [BlobDamaged(deleted, is_missing=True)]
 
 
 async def test_a_bit_that_flips_right_after_the_blob_came_is_found(found):

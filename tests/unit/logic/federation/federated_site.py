@@ -84,6 +84,7 @@ class Around:
     def __init__(self, *alive: SiteId) -> None:
         self.living = dict.fromkeys(sorted({ME, *alive}), 1.0)
         self.held: set[Digest] = set()
+        self.arriving: set[Digest] = set()
         self.refuses = ""
         self.aggregates = self.runs = True
         self.is_undecided = self.lacks_packages = False
@@ -112,6 +113,9 @@ class Around:
 
     def is_held(self, blob: Digest) -> bool:
         return blob in self.held
+
+    def is_arriving(self, blob: Digest) -> bool:
+        return blob in self.arriving
 
     def refusal(self, job: Job) -> str:  # noqa: ARG002
         return self.refuses

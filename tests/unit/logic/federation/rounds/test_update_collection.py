@@ -163,3 +163,44 @@ def test_a_round_that_lacks_updates_again_tries_one_that_it_had_gone_on_without(
     assert bench.cohort.status().fetched == ()
     bench.cohort.remind(10.0, lambda _: None)
     assert bench.cohort.status().fetched == (ANNA,)
+
+
+def overdue_round(*here: SiteId) -> Bench:
+    """A round in which all four sites train, and the updates of ``here`` have come after a second."""
+    bench = Bench(job(round_timeout_s=120.0))
+    bench.cohort.invite(0.0, lambda site: bench.cohort.answered(site, NoticeReply(participates=True)))
+    for site in here:
+        bench.arrived(site, site.hex())
+    return bench
+
+
+def awaits_transfers(bench: Bench, now: float) -> bool:
+    return bench.cohort.awaits_transfers(bench.cohort.status(), now)
+
+
+def test_a_round_waits_without_limit_for_most_updates_while_they_arrive() -> None:
+    bench = overdue_round(ME, ANNA)
+    bench.offer(BERT, name="b")
+    bench.offer(CARL, name="c")
+    assert not awaits_transfers(bench, 10.0), "no data has come"
+    bench.around.arriving = {digest("b"), digest("c")}
+    assert awaits_transfers(bench, 5000.0)
+
+
+def test_a_round_waits_for_one_slow_link_until_its_time_out_but_not_for_ever() -> None:
+    bench = overdue_round(ME, ANNA, BERT)
+    bench.offer(CARL, name="c")
+    bench.around.arriving = {digest("c")}
+    assert awaits_transfers(bench, 120.0)
+    assert not awaits_transfers(bench, 122.0)
+    for _ in range(2):
+        bench.cohort.closed(bench.cohort.status(), 122.0)
+    assert not awaits_transfers(bench, 10.0)
+
+
+def test_a_site_gets_the_usual_time_after_its_download() -> None:
+    bench = overdue_round(ME, ANNA)
+    bench.cohort.downloads(BERT, 600.0)
+    bench.cohort.downloads(CARL, 600.0)
+    assert awaits_transfers(bench, 610.0)
+    assert not awaits_transfers(bench, 620.0)
