@@ -149,6 +149,8 @@ async def serve(channel: Channel, settings: GatewaySettings, kept: Sequence[int]
         peers.close_relayed()
         if data:
             data.close_relayed()
+        for close in gateway.close_relayed:
+            close()
 
     def use_renewed_certificate() -> None:
         renewed = keystore.reload_chain(keys)

@@ -13,7 +13,7 @@ back to ``partial/``, so that the next fetch replaces only the damaged chunks. `
 always stay free, and all blobs together never exceed ``bytes_max``.
 
 Reading (``read_manifest``, ``read_chunk``, ``is_held``, ``path``) is synchronous and works from any process of
-the site. Only the control process may write.
+the site. Only the control process may write, and its transfer process into partial files.
 """
 
 import asyncio
@@ -27,7 +27,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from agent.drivers.blobs.fetch import BlobFetch, ChunkSource
+from agent.drivers.blobs.chunk_sources import ChunkSource
+from agent.drivers.blobs.fetch import BlobFetch
+from agent.drivers.blobs.fetch_progress import FetchProgress
 from agent.drivers.blobs.file_writing import BlobFiles, IncomingBlob, PartialFile, absent, file_chunks, name_of
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.directory_fsync_and_listing import blobs_in
@@ -183,6 +185,11 @@ class BlobStore:
     def is_fetching(self, digest: Digest) -> bool:
         """Whether the blob is being fetched."""
         return digest in self._fetches
+
+    def progress(self, digest: Digest) -> FetchProgress | None:
+        """Return how far the blob's fetch is; None if none is running."""
+        fetch = self._fetches.get(digest)
+        return None if fetch is None else fetch.progress()
 
     def demote(self, digest: Digest) -> None:
         """Turn a damaged blob into a partial one, which the next fetch repairs."""

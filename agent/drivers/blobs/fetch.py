@@ -2,22 +2,22 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Collection, Container, Sequence
-from functools import partial
-from typing import Any, Final, Protocol, assert_never
+from collections.abc import Callable, Collection, Container, Sequence
+from typing import Any, Final, assert_never
 
-from agent.drivers.system.link_timeouts import SlowestLink, link_timeout
+from agent.drivers.blobs.chunk_sources import ChunkSink, ChunkSource, StreamingSource
+from agent.drivers.blobs.fetch_progress import FetchProgress, ProgressMeter
+from agent.drivers.blobs.source_reader import SILENCE_S, Destination, SourceReader
+from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.link_timeouts import SlowestLink, link_timeout, progress_timeout
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, short
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import Woke
-from agent.logic.distribution.chunk_availability import ChunkAvailability
 from agent.logic.distribution.fetch_schedule import (
     SOURCES_MAX,
     AvailabilityFailed,
     AvailabilityReceived,
-    ChunksArrived,
-    ChunksFailed,
     Complete,
     Drop,
     Fetch,
@@ -30,63 +30,13 @@ from agent.logic.distribution.fetch_schedule import (
 )
 from agent.logic.distribution.manifest import Manifest, parse
 
-CHUNK_TIMEOUT_S: Final = 15.0
-"""256 KiB at 150 kbit/s; a slower source is not worth waiting for."""
-
-MANIFEST_TIMEOUT_S: Final = 15.0
-"""A manifest of 2 MiB at 1.1 Mbit/s; the usual one has a few KiB."""
+STREAMED_BYTES_MIN: Final = 8 << 20
+"""Less comes chunk by chunk: a stream costs five round trips, and may have to start a process at each site."""
 
 MANIFEST_STAGGER_S: Final = 0.5
 """If a source has not sent the manifest after this time, the next source is asked too."""
-
-
-class ChunkSource(Protocol):
-    """Another site that provides chunks.
-
-    All methods raise ``NotFound`` if the site lacks the data, and ``Unreachable`` or another ``RemoteFault`` if
-    it does not answer properly. The caller verifies the data.
-    """
-
-    @property
-    def name(self) -> str:
-        """Unique name of the source, for logs and errors."""
-        ...
-
-    async def manifest(self, digest: Digest) -> bytes:
-        """Return the blob's encoded manifest."""
-        ...
-
-    async def held(self, digest: Digest) -> ChunkAvailability:
-        """Return which chunks the source has now."""
-        ...
-
-    async def chunk(self, digest: Digest, index: int) -> bytes:
-        """Return the bytes of one chunk."""
-        ...
-
-
-class ChunkSink(Protocol):
-    """Stores chunks. Synchronous; called in threads, ``write`` from several at once."""
-
-    def known_manifest(self) -> bytes | None:
-        """Return the encoded manifest if it is stored already."""
-        ...
-
-    def open(self, encoded: bytes, manifest: Manifest) -> set[int]:
-        """Store the manifest; return the chunks that are here."""
-        ...
-
-    def write(self, manifest: Manifest, index: int, data: bytes) -> bool:
-        """Verify and store a chunk; False if its hash is wrong."""
-        ...
-
-    def publish(self) -> None:
-        """Make the complete blob durable."""
-        ...
-
-    def close(self) -> None:
-        """Close the file; always called once at the end."""
-        ...
+MANIFEST_BYTES_PER_S_MIN: Final = 64 << 10
+"""That waits while manifests arrive at this rate."""
 
 
 class BlobFetch:
@@ -103,11 +53,15 @@ class BlobFetch:
         self._events: asyncio.Queue[FetchEvent | Exception] = asyncio.Queue()
         """Bounded by the running requests and ``SOURCES_MAX``."""
         self._requests: dict[asyncio.Task[None], str] = {}
-        """Running requests with their source."""
+        """Running questions about a source's chunks, with the source."""
+        self._readers: dict[str, SourceReader] = {}
+        self._destination: Destination | None = None
+        """Set when the partial file is open."""
+        self._may_stream = False
+        self._meter = ProgressMeter()
         self._task: asyncio.Task[None] | None = None
         self._on_end: Callable[[], object] = lambda: None
         self._waiting = 0
-        self._has_manifest = False
         self._answered = ""
         """The source that has sent the manifest."""
 
@@ -130,8 +84,21 @@ class BlobFetch:
                 self._sources[source.name] = source
                 if source.name in metered:
                     self._metered.add(source.name)
-                if self._has_manifest:
-                    self._events.put_nowait(SourceAdded(source.name, source.name in metered))
+                if self._destination is not None:
+                    self._add_reader(source.name, self._destination)
+
+    def progress(self) -> FetchProgress:
+        """Return how far it is."""
+        return self._meter.read(monotonic_s())
+
+    def _add_reader(self, name: str, destination: Destination) -> None:
+        source = self._sources[name]
+        reader = self._readers[name] = SourceReader(source, destination, may_stream=self._may_stream)
+        round_trip_s = source.round_trip_s if isinstance(source, StreamingSource) else None
+        self._events.put_nowait(SourceAdded(name, name in self._metered, reader.streams, round_trip_s))
+
+    def _count_bytes(self, source: str, count: int) -> None:
+        self._meter.note_received(source, count, monotonic_s())
 
     async def wait(self) -> None:
         """Wait until the blob is complete. When the last waiter is cancelled, the fetch ends."""
@@ -158,15 +125,28 @@ class BlobFetch:
                     why=f"at most {self._bytes_max} are allowed here",
                 )
             held = await asyncio.to_thread(self._sink.open, encoded, manifest)
-            self._has_manifest = True
+            missing = len(manifest.chunks) - len(held)
+            self._meter.begin(manifest.bytes, _stored_bytes(manifest, missing), monotonic_s())
+            self._may_stream = missing * manifest.chunk_bytes >= STREAMED_BYTES_MIN
+            destination = Destination(self._digest, manifest, self._sink, self._events.put_nowait, self._count_bytes)
+            self._destination = destination
             for name in sorted(self._sources, key=lambda name: (name in self._metered, name != self._answered)):
-                self._events.put_nowait(SourceAdded(name, name in self._metered))
+                self._add_reader(name, destination)
             async with link_timeout(None) as slowest:
                 await self._chunks(manifest, held, slowest)
+            await self._stop_requests()
             await asyncio.to_thread(self._sink.publish)
         finally:
-            await _cancel(self._requests)
+            await self._stop_requests()
             await asyncio.to_thread(self._sink.close)
+
+    async def _stop_requests(self) -> None:
+        self._destination = None
+        for reader in self._readers.values():
+            reader.stop()
+        await _cancel(self._requests)
+        for reader in self._readers.values():
+            await reader.wait_stopped()
 
     # --- the manifest ----------------------------------------------------------------------------
     async def _manifest(self) -> bytes:
@@ -186,10 +166,7 @@ class BlobFetch:
                 if fresh is not None:
                     asked.add(fresh)
                     under_way[asyncio.create_task(self._one_manifest(fresh))] = fresh
-                done, _ = await asyncio.wait(
-                    under_way, timeout=MANIFEST_STAGGER_S * len(under_way), return_when=asyncio.FIRST_COMPLETED
-                )
-                for task in done:
+                for task in await self._wait_for_manifests(under_way):
                     name = under_way.pop(task)
                     if (error := task.exception()) is None:
                         self._answered = name
@@ -200,8 +177,18 @@ class BlobFetch:
         finally:
             await _cancel(under_way)
 
+    async def _wait_for_manifests(self, tasks: "Collection[asyncio.Task[bytes]]") -> "set[asyncio.Task[bytes]]":
+        """Return those that have ended; none if it is time to ask another source."""
+        while True:
+            before = self._meter.wire_bytes
+            wait_s = MANIFEST_STAGGER_S * len(tasks)
+            done, _ = await asyncio.wait(tasks, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+            # A second copy of a large manifest that is on its way would only share the link with it.
+            if done or self._meter.wire_bytes - before < MANIFEST_BYTES_PER_S_MIN * wait_s:
+                return done
+
     async def _one_manifest(self, name: str) -> bytes:
-        async with link_timeout(MANIFEST_TIMEOUT_S):
+        async with progress_timeout(SILENCE_S, on_bytes=lambda count: self._count_bytes(name, count)):
             encoded = await self._sources[name].manifest(self._digest)
         await asyncio.to_thread(parse, self._digest, encoded)
         return encoded
@@ -211,7 +198,7 @@ class BlobFetch:
         loop = asyncio.get_running_loop()
         machine = Fetch(chunks=len(manifest.chunks), held=held, rng=self._rng, now=loop.time())
         effects = machine.step(Woke(), loop.time())
-        while not any(self._carry_out(manifest, effect) for effect in effects):
+        while not any(self._carry_out(effect) for effect in effects):
             event: FetchEvent | Exception = Woke()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(machine.wake_at()):
@@ -220,15 +207,17 @@ class BlobFetch:
                 raise event
             machine.allow_for(slowest.round_trip_s)
             effects = machine.step(event, loop.time())
+            self._meter.note_stored(_stored_bytes(manifest, machine.missing), monotonic_s())
 
-    def _carry_out(self, manifest: Manifest, effect: FetchEffect) -> bool:
+    def _carry_out(self, effect: FetchEffect) -> bool:
         """Carry out an effect; True when the blob is complete, ``Unreachable`` if the fetch failed."""
         match effect:
             case RequestChunks():
-                self._begin(effect.source, partial(self._chunk, manifest, effect))
+                self._readers[effect.source].request(effect.first, effect.count)
             case RequestAvailability():
-                self._begin(effect.source, partial(self._availability, effect.source))
+                self._ask_availability(effect.source)
             case Drop():
+                self._readers[effect.source].stop()
                 for task, source in self._requests.items():
                     if source == effect.source:
                         task.cancel()
@@ -240,10 +229,10 @@ class BlobFetch:
                 assert_never(effect)
         return False
 
-    def _begin(self, source: str, ask: Callable[[], Awaitable[FetchEvent]]) -> None:
+    def _ask_availability(self, source: str) -> None:
         async def report() -> None:
             try:
-                self._events.put_nowait(await ask())
+                self._events.put_nowait(await self._availability(source))
             except Exception as error:  # noqa: BLE001 - a defect or a disk error ends the fetch
                 self._events.put_nowait(error)
 
@@ -253,7 +242,7 @@ class BlobFetch:
 
     async def _availability(self, source: str) -> FetchEvent:
         try:
-            async with link_timeout(CHUNK_TIMEOUT_S):
+            async with progress_timeout(SILENCE_S):
                 available = await self._sources[source].held(self._digest)
         except (NotFound, Corruption):
             return AvailabilityReceived(source, 0)
@@ -261,17 +250,10 @@ class BlobFetch:
             return AvailabilityFailed(source, str(error) or type(error).__name__)
         return AvailabilityReceived(source, available.mask, available.readers, available.place)
 
-    async def _chunk(self, manifest: Manifest, request: RequestChunks) -> FetchEvent:
-        source, index = request.source, request.first
-        try:
-            async with link_timeout(CHUNK_TIMEOUT_S):
-                data = await self._sources[source].chunk(self._digest, index)
-        except (NotFound, Corruption):
-            return ChunksFailed(source, index, 1, "missing")
-        except (AtollError, OSError) as error:  # TimeoutError is an OSError
-            return ChunksFailed(source, index, 1, "failed", str(error) or type(error).__name__)
-        is_right = await asyncio.to_thread(self._sink.write, manifest, index, data)
-        return ChunksArrived(source, index, 1) if is_right else ChunksFailed(source, index, 1, "bad")
+
+def _stored_bytes(manifest: Manifest, missing: int) -> int:
+    """Exact apart from the last chunk, which may be shorter."""
+    return min((len(manifest.chunks) - missing) * manifest.chunk_bytes, manifest.bytes)
 
 
 async def _cancel(tasks: Collection[asyncio.Task[Any]]) -> None:

@@ -25,6 +25,7 @@ from agent.drivers.system.state_files import BY_UMASK, replace_file
 from agent.foundation.errors import Corruption, NotFound, Refused, StoreFault
 from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.logic.distribution.manifest import Manifest, build, digest_of, encode
+from agent.wire.internal.transfers import StreamedBlob
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MESH_BODY_BYTES_MAX
 
 _log = logging.getLogger(__name__)
@@ -35,6 +36,7 @@ class BlobFiles:
 
     def __init__(self, directory: Path, reserve_bytes: int, bytes_max: int = 0) -> None:
         """``reserve_bytes``: disk space that stays free; ``bytes_max``: limit for all blobs (0: none)."""
+        self.directory = directory
         self.manifests = directory / "manifests"
         self.data = directory / "data"
         self.partial = directory / "partial"
@@ -213,7 +215,7 @@ class IncomingBlob:
 
 
 class PartialFile:
-    """The partial file of one fetch (``agent.drivers.blobs.fetch.ChunkSink``); called in threads."""
+    """The partial file of one fetch (``agent.drivers.blobs.chunk_sources.ChunkSink``); called in threads."""
 
     def __init__(self, files: BlobFiles, digest: Digest) -> None:
         self._files = files
@@ -293,15 +295,28 @@ class PartialFile:
             with as_store_fault(f"blob {short(self._digest)} cannot be fetched"):
                 self._file.seek(manifest.offset(index))
                 _write_all(self._file, data)
-                self._mark_stored(index)
+                self._mark_stored(range(index, index + 1))
         return True
 
-    def _mark_stored(self, index: int) -> None:
-        """Mark the chunk as available to other sites."""
+    def for_streams(self, manifest: Manifest) -> tuple[StreamedBlob, int]:
+        """Return the blob, and the descriptor of the open file."""
+        assert self._file is not None, "streams run between open and close"
+        blob = StreamedBlob(str(self._files.directory.absolute()), self._digest, manifest.bytes, manifest.chunk_bytes)
+        return blob, self._file.fileno()
+
+    def note_stored(self, chunks: range) -> None:
+        """Record chunks that a stream has written; ``StoreFault`` if they have used up the disk's reserve."""
+        with self._lock, as_store_fault(f"blob {short(self._digest)} cannot be fetched"):
+            if self._file is not None:
+                self._mark_stored(chunks)
+        self._files.room.require_free(0)
+
+    def _mark_stored(self, chunks: range) -> None:
+        """Mark the chunks as available to other sites."""
         assert self._map is not None
-        self._bits[index // 8] |= 1 << index % 8
-        self._map.seek(index // 8)
-        self._map.write(self._bits[index // 8 : index // 8 + 1])
+        for index in chunks:
+            self._bits[index // 8] |= 1 << index % 8
+        os.pwrite(self._map.fileno(), self._bits[chunks[0] // 8 : chunks[-1] // 8 + 1], chunks[0] // 8)
 
     def publish(self) -> None:
         """Flush and rename the complete file."""

@@ -8,6 +8,7 @@ short of CPU would therefore get a handshake with each call, and stay short of C
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -68,12 +69,17 @@ class LateRequests:
         self._counts = Counter[Hashable]()
 
     async def run(
-        self, site: Hashable, request: Callable[[], Awaitable[T]], timeout_s: float, round_trip_s: float = 0.0
+        self,
+        site: Hashable,
+        request: Callable[[], Awaitable[T]],
+        timeout_s: float,
+        round_trip_s: float = 0.0,
+        limit: Callable[[float, float], AbstractAsyncContextManager[object]] = link_timeout,
     ) -> T:
         """Return the result of a request through a ``CallPool``. One that is given up before it is sent is never sent.
 
         Raises:
-            TimeoutError: after ``timeout_s``; see ``link_timeout``.
+            TimeoutError: after ``timeout_s``; see ``limit``.
         """
         is_wanted = True
 
@@ -85,7 +91,7 @@ class LateRequests:
             BEFORE_SENDING.set(require_wanted)
             return await request()
 
-        async with link_timeout(timeout_s, round_trip_s):
+        async with limit(timeout_s, round_trip_s):
             task = asyncio.create_task(guarded())
             try:
                 return await asyncio.shield(task)

@@ -2,29 +2,38 @@
 
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from http import HTTPStatus
+from typing import TYPE_CHECKING
 
 import aiohttp
 
+from agent.drivers.blobs.chunk_sources import ChunkStream
 from agent.drivers.mesh.call_budget import CallPool, LateRequests
 from agent.drivers.mesh.dialer import Dialer
 from agent.drivers.mesh.routes import CALL_PATH, IDLE_S, REFUSAL_HEADER
 from agent.drivers.mesh.unreachable_reason import NotConnected, cause_of, cause_of_refusal
 from agent.drivers.network import tls
-from agent.drivers.network.connection_pool import LAST_CONNECTION, Target, dial_directly
+from agent.drivers.network.connection_pool import LAST_CONNECTION, Target, dial_directly, without_zone
 from agent.drivers.network.http_client import url_host
 from agent.drivers.network.splice import HEARTBEAT_S
 from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import SiteKeys
-from agent.drivers.system.link_timeouts import link_timeout
+from agent.drivers.system.link_timeouts import link_timeout, note_bytes, progress_timeout
 from agent.foundation.errors import AtollError, Malformed, NotFound, NotUnderstood, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS
 from agent.logic.distribution.chunk_availability import HOLDING_BYTES_MAX, ChunkAvailability, parse_holding
+from agent.logic.membership.member import Member
 from agent.logic.site.unreachable_reason_codes import NO_ANSWER, UnreachableReason
+from agent.wire.capability_levels import Capability, supports
+from agent.wire.internal.transfers import StreamedBlob
 from agent.wire.limits import CHUNK_BYTES, MESH_BODY_BYTES_MAX
-from agent.wire.membership_records import Endpoint
+from agent.wire.membership_records import Address, Endpoint
 from agent.wire.mesh_calls import CALLS, REPLIES, Call, Reply
+
+if TYPE_CHECKING:
+    from agent.drivers.mesh.blob_streams import BlobStreams, StreamPeer
 
 CONNECT_TIMEOUT_S = 8.0
 """Time limit for all of the dialer's attempts together, including the handshake."""
@@ -33,7 +42,7 @@ DIAL_TIMEOUT_S = 4.0
 SOCKET_TIMEOUT_S = 5.0
 """Time-out for opening a WebSocket."""
 PART_TIMEOUT_S = 30.0
-"""Time-out for a chunk or manifest; a fetch gives up sooner if another site has it."""
+"""Time without a byte after which a chunk or manifest is given up; a fetch gives up sooner."""
 REFUSALS_MAX = 16
 """Refusals kept for the operator."""
 CONNECTIONS_PER_SITE_MAX = 64
@@ -45,18 +54,16 @@ class MeshClient:
 
     def __init__(self, keys: SiteKeys, verify: tls.Verify, dialer: Dialer | None = None) -> None:
         """``verify``: checks whether a peer is a member now. Without ``dialer`` all calls are direct."""
-        self._dialer = dialer
+        self._dialer, self._verify, self._identity_dir = dialer, verify, keys.directory
+        self._dial = dial_directly if dialer is None else dialer.dial
+        self._streams: BlobStreams | None = None
         self._use(keys)
         self.refusals: OrderedDict[str, str] = OrderedDict()
         """Refusals by members, by address; removed when a call there succeeds."""
         self.on_refusal: Callable[[], None] = lambda: None
         self._late = LateRequests()
         self._pool = CallPool(
-            verify,
-            dial_directly if dialer is None else dialer.dial,
-            limit=0,
-            limit_per_host=CONNECTIONS_PER_SITE_MAX,
-            keepalive_timeout=IDLE_S / 2,
+            verify, self._dial, limit=0, limit_per_host=CONNECTIONS_PER_SITE_MAX, keepalive_timeout=IDLE_S / 2
         )
         self._session = aiohttp.ClientSession(
             connector=self._pool,
@@ -82,23 +89,36 @@ class MeshClient:
 
     def close_refused(self) -> int:
         """Close connections to sites that are refused now (revoked since); return their number."""
-        return self._pool.close_refused()
+        return self._pool.close_refused() + (0 if self._streams is None else self._streams.abort_refused())
 
     def close_relayed(self, has_failed: Callable[[SiteId], bool]) -> None:
         """Abort calls through relays that have failed; their callers retry."""
         self._pool.close_relayed(lambda relay, *_: has_failed(relay))
+        self._abort_streams("its relay has failed", lambda peer: peer.relay is not None and has_failed(peer.relay))
 
     def retire_relayed(self, is_direct: Callable[[SiteId], bool]) -> None:
         """See ``SitePool.retire_relayed``."""
         self._pool.retire_relayed(is_direct)
+        self._abort_streams("it needs no relay now", lambda peer: peer.relay is not None and is_direct(peer.site))
 
     def member_moved(self, site: SiteId, host: str) -> None:
         """Abort calls to a former address of ``site``; their callers retry at the new one."""
         self._pool.close_moved(site, host)
+        new = without_zone(host)
+        self._abort_streams("its sender has moved", lambda peer: peer.site == site and without_zone(peer.host) != new)
 
     def left_addresses(self, is_here: Callable[[str], bool]) -> None:
         """Abort calls from addresses that this machine no longer has."""
         self._pool.close_left(is_here)
+        self._abort_streams("this site has moved", lambda peer: bool(peer.own_host) and not is_here(peer.own_host))
+
+    def _abort_streams(self, reason: str, applies: "Callable[[StreamPeer], bool]") -> None:
+        if self._streams is not None:
+            self._streams.abort(reason, applies)
+
+    def member(self, site: SiteId) -> Member | None:
+        """Return what the dialer knows of a member."""
+        return None if self._dialer is None else self._dialer.member(site)
 
     def _link_s(self, site: SiteId) -> float:
         return 0.0 if self._dialer is None else self._dialer.link_s(site)
@@ -230,24 +250,38 @@ class MeshClient:
 
         try:
             if "/chunks/" in path:  # a chunk that nobody wants costs more than a new connection
-                async with link_timeout(PART_TIMEOUT_S, self._link_s(site)):
+                async with progress_timeout(PART_TIMEOUT_S, self._link_s(site)):
                     status, body = await get()
             else:
-                status, body = await self._late.run(site, get, PART_TIMEOUT_S, self._link_s(site))
+                status, body = await self._late.run(site, get, PART_TIMEOUT_S, self._link_s(site), progress_timeout)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise _call_error(short(site), error) from None
         if status != HTTPStatus.OK:
             raise NotFound(f"{short(site)} does not serve {path}", why=str(status))
         return body
 
+    def open_stream(
+        self, site: SiteId, endpoint: Endpoint, blob: StreamedBlob, file: int, *, is_coded: bool
+    ) -> AbstractAsyncContextManager[ChunkStream]:
+        """See ``chunk_sources.StreamingSource.stream``."""
+        self._require_certificate()
+        if self._streams is None:
+            from agent.drivers.mesh.blob_streams import BlobStreams  # noqa: PLC0415 - not needed to start a site
+
+            self._streams = BlobStreams(self._identity_dir, self._verify, self._dial)
+        address = Address(endpoint.host, endpoint.data_port)
+        return self._streams.open(site, address, self._data_context, blob, file, is_coded=is_coded)
+
     async def close(self) -> None:
         """Close all connections."""
+        if self._streams is not None:
+            await self._streams.close()
         await self._late.close()
         await self._session.close()
 
 
 class RemoteBlobs:
-    """A member as a source of chunks (``agent.drivers.blobs.fetch.ChunkSource``)."""
+    """A member as a source of chunks (``agent.drivers.blobs.chunk_sources.StreamingSource``)."""
 
     def __init__(self, client: MeshClient, site: SiteId, endpoint: Endpoint) -> None:
         """Read from the data port of ``endpoint``."""
@@ -257,6 +291,22 @@ class RemoteBlobs:
     def name(self) -> str:
         """The site's short id."""
         return short(self._site)
+
+    @property
+    def streams(self) -> bool:
+        """Whether the site's release sends streams."""
+        member = self._client.member(self._site)
+        return member is not None and supports(member.record, Capability.STREAMS_BLOBS)
+
+    @property
+    def round_trip_s(self) -> float | None:
+        """As gossip has measured it."""
+        member = self._client.member(self._site)
+        return None if member is None else member.rtt_s
+
+    def stream(self, blob: StreamedBlob, file: int, *, is_coded: bool) -> AbstractAsyncContextManager[ChunkStream]:
+        """Open a stream into the file."""
+        return self._client.open_stream(self._site, self._endpoint, blob, file, is_coded=is_coded)
 
     async def manifest(self, digest: Digest) -> bytes:
         """Fetch the encoded manifest."""
@@ -280,6 +330,7 @@ async def read_body(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
     parts, total = [], 0
     async for part in response.content.iter_any():
         total += len(part)
+        note_bytes(len(part))
         if total > bytes_max:
             response.close()
             raise Malformed("the response is too long", why=f"the limit is {bytes_max} bytes")

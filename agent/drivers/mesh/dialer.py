@@ -25,6 +25,7 @@ from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
+from agent.logic.membership.member import Member
 from agent.logic.membership.member_addresses import can_relay, has_one_port, ip_of, is_hidden, is_off_limits
 from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPath, ConnectionPlanner
 from agent.wire.home_relay_messages import CallBack
@@ -86,6 +87,10 @@ class Dialer:
     def link_s(self, site: SiteId) -> float:
         """Return the round trip to a member for which time limits must allow."""
         return self._planner.link_s(site)
+
+    def member(self, site: SiteId) -> Member | None:
+        """Return what is known of a member."""
+        return self._planner.members.get(site)
 
     async def close(self) -> None:
         """Give up the connections that are being made in the background."""

@@ -289,14 +289,14 @@ class SitePool(aiohttp.BaseConnector):
     def close_moved(self, site: SiteId, host: str) -> None:
         """Abort connections that were made when the site was at another address than ``host``."""
         for transport, made in self._open():
-            if made.site == site and _without_zone(made.host) != _without_zone(host):
+            if made.site == site and without_zone(made.host) != without_zone(host):
                 transport.abort()
 
     def close_left(self, is_here: Callable[[str], bool]) -> None:
         """Abort connections from addresses that this machine no longer has."""
         for transport, _ in self._open():
             name = transport.get_extra_info("sockname")
-            if isinstance(name, tuple) and not is_here(_without_zone(name[0]).removeprefix("::ffff:")):
+            if isinstance(name, tuple) and not is_here(without_zone(name[0]).removeprefix("::ffff:")):
                 transport.abort()
 
     def silent_relays(self, silent_s: float) -> set[SiteId] | None:
@@ -334,6 +334,6 @@ def _silence_s(transport: asyncio.Transport | None) -> float:
     return kernel_silence_s(None if transport is None else transport.get_extra_info("socket"))
 
 
-def _without_zone(host: str) -> str:
+def without_zone(host: str) -> str:
     """Remove the zone of a link-local address, which has several spellings."""
     return host.partition("%")[0].lower()

@@ -84,10 +84,12 @@ class FrameAssembler:
         self._data = bytearray()
         self._descriptors: deque[int] = deque()
 
-    def read(self, connection: socket.socket) -> bool:
+    def read(self, connection: socket.socket, flags: int = 0) -> bool:
         """Read once; False at the end of the stream."""
         try:
-            data, ancillary, flags, _ = connection.recvmsg(READ_BYTES, _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
+            data, ancillary, flags, _ = connection.recvmsg(
+                READ_BYTES, _ANCILLARY_BYTES, flags | socket.MSG_CMSG_CLOEXEC
+            )
         except (ConnectionError, ValueError):
             return False
         for level, kind, content in ancillary:
@@ -168,6 +170,13 @@ class BlockingChannel:
             if not self._assembly.read(self._connection):
                 return None
         return frame
+
+    def receive_waiting(self) -> list[Frame] | None:
+        """As ``receive``, but return the frames that have come, perhaps none, without waiting."""
+        with contextlib.suppress(BlockingIOError):
+            if not self._assembly.read(self._connection, socket.MSG_DONTWAIT):
+                return None
+        return list(iter(self._assembly.next, None))
 
     def close_copy(self) -> None:
         """Close this process's copy; the other process that holds it is not affected."""

@@ -144,6 +144,11 @@ class Channel:
         except OSError:
             return True
 
+    def end_sending(self) -> None:
+        """Let the other process see the end of the channel; what it still sends can be received."""
+        with contextlib.suppress(OSError):
+            self._connection.shutdown(socket.SHUT_WR)
+
     def close(self) -> None:
         """Close this end: a waiting ``receive`` returns None, waiting sends raise Unreachable."""
         self._send_later()

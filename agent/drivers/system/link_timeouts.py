@@ -1,18 +1,20 @@
 """Time limits that grow when the work inside them crosses a slow link.
 
 Code that waits for other sites seldom knows which links will be used. So whatever calls a site reports the round trip
-with ``note_round_trip``, and every ``link_timeout`` around that call grows as ``link_limit_s`` says.
+with ``note_round_trip``, and every ``link_timeout`` around that call grows as ``link_limit_s`` says. In the same way,
+whatever reads a long answer calls ``note_bytes``, and every ``progress_timeout`` around it begins anew.
 """
 
 import contextlib
 import math
 import socket
 import struct
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
+from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.foundation.link_limits import CALL_ROUND_TRIPS, link_limit_s
 
@@ -28,6 +30,9 @@ class SlowestLink:
 
     round_trip_s: float = 0.0
     is_over: bool = False
+    on_bytes: Callable[[int], None] | None = None
+    """Set if the limit follows progress."""
+    progressed_at: float = -math.inf
 
 
 _ENCLOSING: Final = ContextVar[tuple[SlowestLink, ...]]("enclosing_link_timeouts", default=())
@@ -45,11 +50,12 @@ async def link_timeout(
 
     ``round_trip_s``: that of a link which the caller knows to be used. ``grown_s_max``: links add no time beyond it.
     """
-    slowest = SlowestLink()
+    slowest, began = SlowestLink(), monotonic_s()
 
     def extra_s() -> float:
+        progress_s = max(slowest.progressed_at - began, 0.0)
         room_s = max(grown_s_max - (lan_limit_s or 0.0), 0.0)
-        return min(link_limit_s(0.0, slowest.round_trip_s, round_trips), room_s)
+        return min(link_limit_s(0.0, slowest.round_trip_s, round_trips), room_s) + progress_s
 
     # A task inherits the limits of its creator, and may outlive them.
     enclosing = tuple(link for link in _ENCLOSING.get() if not link.is_over)
@@ -60,6 +66,24 @@ async def link_timeout(
             yield slowest
     finally:
         slowest.is_over = True
+
+
+@contextlib.asynccontextmanager
+async def progress_timeout(
+    silence_s: float, round_trip_s: float = 0.0, on_bytes: Callable[[int], None] = lambda _: None
+) -> AsyncIterator[None]:
+    """As ``link_timeout``, but counted from the last ``note_bytes`` inside it, which also calls ``on_bytes``."""
+    async with link_timeout(silence_s, round_trip_s) as slowest:
+        slowest.on_bytes = on_bytes
+        yield
+
+
+def note_bytes(count: int) -> None:
+    """Tell the time limits around the caller that bytes of an answer have come."""
+    for link in _ENCLOSING.get():
+        if link.on_bytes is not None and not link.is_over:
+            link.progressed_at = monotonic_s()
+            link.on_bytes(count)
 
 
 def note_round_trip(round_trip_s: float) -> None:

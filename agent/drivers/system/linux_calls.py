@@ -3,7 +3,7 @@
 A Python has only what the headers knew with which it was compiled, and conda-forge compiles with old ones. The numbers
 are the same on x86-64 and arm64.
 
-Sources: memfd_create(2), fcntl(2), syncfs(2), pidfd_open(2), pidfd_send_signal(2), tcp(7).
+Sources: memfd_create(2), fcntl(2), syncfs(2), sync_file_range(2), pidfd_open(2), pidfd_send_signal(2), tcp(7).
 """
 
 import ctypes
@@ -19,6 +19,7 @@ F_SEAL_GROW: Final = 4
 TCP_NOTSENT_LOWAT: Final = 25
 
 _MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
+_SYNC_FILE_RANGE_WRITE = 2
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
 
 
@@ -41,6 +42,11 @@ def fcntl(descriptor: int, command: int, argument: int = 0) -> int:
 def syncfs(descriptor: int) -> None:
     """Wait until all of the descriptor's file system is on disk."""
     _checked(_libc().syncfs(descriptor))
+
+
+def start_write_back(descriptor: int) -> None:
+    """Have the disk begin to write the file's changes. This promises nothing; errors show at the next fsync."""
+    _libc().sync_file_range(descriptor, ctypes.c_int64(0), ctypes.c_int64(0), _SYNC_FILE_RANGE_WRITE)
 
 
 def pidfd_open(pid: int) -> int:

@@ -1,4 +1,4 @@
-"""Serves blobs to other sites, as manifests and chunks, within their residency labels.
+"""Serves blobs to other sites, as manifests, chunks and streams, within their residency labels.
 
 Only blobs that the view lists are served, and only to sites whose certificate places them in a jurisdiction that the
 blob's label allows; an update only to its readers. A blob that is still being fetched is served as far as it is
@@ -11,12 +11,14 @@ from collections import OrderedDict
 from functools import partial
 from math import inf
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.network.tls import peer_leaf
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import Corruption, NotFound, Refused, UsageError
+from agent.foundation.errors import Busy, Corruption, NotFound, Refused, UsageError
 from agent.foundation.ids import ID_BYTES, Digest, SiteId, short
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.peer_calls import Callers
@@ -27,7 +29,14 @@ from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import CALLER, RELAY
 from agent.gateway.rest.routes import Ports, Route, Undocumented
 from agent.logic.distribution.chunk_availability import READERS_MAX, ChunkAvailability, encode_holding
+from agent.logic.distribution.manifest import Manifest
+from agent.logic.identity.certificates import Identity
+from agent.wire import blob_stream
+from agent.wire.internal.transfers import StreamedBlob
 from agent.wire.residency_matching import is_within
+
+if TYPE_CHECKING:
+    from agent.gateway.rest.blob_streams import SentStreams
 
 READER_S = 10.0
 """After this time without a request, a site no longer counts as a reader; a fetch asks its sources every second."""
@@ -35,6 +44,10 @@ BLOBS_MAX = 64
 """Blobs whose readers are known at a time."""
 READS_AT_ONCE = 8
 """Disk reads in progress; further ones wait here rather than in the executor's queue."""
+TURN_S, TURN_BYTES_MIN = 0.05, 1024
+"""Under an upload limit, a stream's turn has the bytes of this time, so that each receiver gets some every second."""
+QUEUE_FULL_S = 1.0
+"""A stream waits so long if single chunks have filled the queue of uploads."""
 _BYTES = "application/octet-stream"
 
 
@@ -45,13 +58,16 @@ _Reading = tuple[Digest, SiteId, SiteId | None]
 def blob_routes(gateway: Gateway) -> list[Route]:
     """Return the routes from which other sites fetch blobs."""
     folder, bytes_per_s = Path(gateway.settings.blob_dir), gateway.settings.blob_bytes_per_s
-    blobs = BlobEndpoints(gateway.state, gateway.callers, folder, gateway.control, bytes_per_s)
+    identity_dir = gateway.settings.identity_dir
+    blobs = BlobEndpoints(gateway.state, gateway.callers, folder, gateway.control, bytes_per_s, identity_dir)
+    gateway.close_relayed.append(blobs.close_relayed)
     gateway.reconfigure.append(lambda settings: blobs.limit_rate(settings.blob_bytes_per_s))
     entry = Undocumented("part of the protocol between sites")
     return [
         Route("GET", "/blobs/{digest}/manifest", blobs.manifest, MEMBERS, entry, ports=Ports.SITES),
         Route("GET", "/blobs/{digest}/held", blobs.held, MEMBERS, entry, ports=Ports.SITES),
         Route("GET", "/blobs/{digest}/chunks/{index}", blobs.chunk, MEMBERS, entry, ports=Ports.SITES),
+        Route("GET", blob_stream.PATH, blobs.stream, MEMBERS, entry, ports=Ports.SITES),
     ]
 
 
@@ -85,13 +101,20 @@ class Readers:
 
 
 class BlobEndpoints:
-    """``GET /blobs/<hex>/manifest``, ``.../held`` and ``.../chunks/<index>`` on the data port."""
+    """``GET /blobs/<hex>/manifest``, ``.../held``, ``.../chunks/<index>`` and ``.../stream`` on the data port."""
 
     def __init__(
-        self, state: SiteState, callers: Callers, directory: Path, control: ControlChannel, bytes_per_s: float
+        self,
+        state: SiteState,
+        callers: Callers,
+        directory: Path,
+        control: ControlChannel,
+        bytes_per_s: float,
+        identity_dir: str,
     ) -> None:
         """``bytes_per_s``: upload limit for all blobs together; 0 means no limit."""
-        self._state = state
+        self._state, self._directory, self._identity_dir = state, directory, identity_dir
+        self._streams: SentStreams | None = None
         self._bytes_per_s = 0.0
         self._uploads: UploadQueue | None = None
         self.limit_rate(bytes_per_s)
@@ -143,6 +166,44 @@ class BlobEndpoints:
             await self._uploads.turn(request[CALLER], len(data))
         return web.Response(body=data, content_type=_BYTES)
 
+    async def stream(self, request: web.Request) -> web.Response:
+        """Turn the connection into a stream of chunks; see ``agent.wire.blob_stream``."""
+        from agent.gateway.rest.blob_streams import SentStreams, StreamTerms  # noqa: PLC0415 - not needed to start
+
+        leaf = peer_leaf(request.get_extra_info("ssl_object"))
+        site, relay, digest = request[CALLER], request.get(RELAY), await self._allowed(request)
+        manifest = await self._read_manifest(digest)
+
+        def require_allowed() -> tuple[str, ...]:
+            return self._label_for(self._callers.verify(leaf), digest)
+
+        async def take_turn(size: int) -> int:
+            granted = await self._wait_for_turn(site, size)
+            await self._note_reader(digest, site, require_allowed(), relay)
+            return granted
+
+        self._streams = self._streams or SentStreams(self._identity_dir)
+        blob = StreamedBlob(str(self._directory.absolute()), digest, manifest.bytes, manifest.chunk_bytes)
+        await self._streams.serve(request, blob, StreamTerms(site, relay is not None, require_allowed, take_turn))
+        return web.Response()
+
+    def close_relayed(self) -> None:
+        """End the streams that pass a relay."""
+        if self._streams is not None:
+            self._streams.close_relayed()
+
+    async def _wait_for_turn(self, site: SiteId, size: int) -> int:
+        """Return how many bytes a stream may send; 0 without a limit. All streams of a site have one share."""
+        while self._uploads is not None:
+            granted = min(size, max(round(TURN_S * self._bytes_per_s), TURN_BYTES_MIN))
+            try:
+                await self._uploads.turn(site, granted)
+            except Busy:
+                await asyncio.sleep(QUEUE_FULL_S)
+            else:
+                return granted
+        return 0
+
     async def _allowed(self, request: web.Request) -> Digest:
         identity = self._callers.identify(request.transport)
         assert request.get(CALLER) == identity.site
@@ -153,6 +214,11 @@ class BlobEndpoints:
             digest = Digest(b"")
         if len(digest) != ID_BYTES:
             raise UsageError("a blob is named by its digest in hex")
+        await self._note_reader(digest, identity.site, self._label_for(identity, digest), request.get(RELAY))
+        return digest
+
+    def _label_for(self, identity: Identity, digest: Digest) -> tuple[str, ...]:
+        """Return the blob's residency; ``NotFound`` or ``Refused`` unless the site may have the blob now."""
         label = self._state.view.label(digest) if self._state.has_view else None
         if label is None:
             raise NotFound(f"no blob {short(digest)} here")
@@ -166,21 +232,25 @@ class BlobEndpoints:
         if why:
             self._state.refusals.note(f"blob {short(digest)}", f"site {name}", why)
             raise Refused(f"blob {short(digest)} must not go to {name}", why=why)
-        relay = request.get(RELAY)
-        await self._audit_reader(digest, identity.site, label, relay)
-        self._readers.note(digest, identity.site, monotonic_s())
-        self._ways.note(digest, _way(identity.site, relay), monotonic_s())
-        return digest
+        return label
+
+    async def _note_reader(self, digest: Digest, site: SiteId, label: tuple[str, ...], relay: SiteId | None) -> None:
+        await self._audit_reader(digest, site, label, relay)
+        self._readers.note(digest, site, monotonic_s())
+        self._ways.note(digest, _way(site, relay), monotonic_s())
+
+    async def _read_manifest(self, digest: Digest) -> Manifest:
+        try:
+            return await asyncio.to_thread(self._store.manifest, digest)
+        except Corruption as error:  # as in ``chunk``
+            self._control.blob_unreadable(digest)
+            raise NotFound(f"blob {short(digest)} is not here") from error
 
     async def _audit_reader(self, digest: Digest, site: SiteId, label: tuple[str, ...], relay: SiteId | None) -> None:
         """Make sure that the audit log says that the site reads this blob, and through which relay."""
         if self._ways.is_reading(digest, _way(site, relay), monotonic_s()):
             return
-        try:
-            manifest = await asyncio.to_thread(self._store.manifest, digest)
-        except Corruption as error:  # as in ``chunk``
-            self._control.blob_unreadable(digest)
-            raise NotFound(f"blob {short(digest)} is not here") from error
+        manifest = await self._read_manifest(digest)
         key = (digest, site, relay)
         if (entry := self._entries.get(key)) is None:
             writing = self._control.blob(digest, site, label, manifest.bytes, relay)

@@ -33,3 +33,5 @@ class Gateway(Struct):
     """The routes of all features; complete before the first request."""
     reconfigure: list[Callable[[GatewaySettings], None]] = field(default_factory=list)
     """Functions to call with the settings after each reload."""
+    close_relayed: list[Callable[[], None]] = field(default_factory=list)
+    """Functions that end relayed connections which HTTP has handed over."""

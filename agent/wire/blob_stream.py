@@ -1,0 +1,34 @@
+"""The stream on which a site sends chunks of one blob to another (``Capability.STREAMS_BLOBS``).
+
+The receiver connects to the sender's gateway and asks for ``PATH``. The gateway checks the request and writes the audit
+entry as for any part of a blob. Both then give the bare connection to their transfer processes
+(``agent.drivers.network.tls_detach``), which make a TLS session of their own, between the same two keys. On it:
+
+==========  =========================================================================================================
+receiver    ``LENGTH`` and its offer; then any number of ``RUN``, without waiting for the answers
+sender      ``LENGTH`` and its answer to the offer; then for each chunk of each run, in order, ``FRAME`` and a payload
+==========  =========================================================================================================
+
+Offer and answer belong to the codings, and may be empty. Either site ends the stream by closing the connection.
+"""
+
+import struct
+from typing import Final
+
+PATH: Final = "/blobs/{digest}/stream"
+
+LENGTH: Final = struct.Struct("!I")
+RUN: Final = struct.Struct("!II")
+"""The first chunk, and how many."""
+FRAME: Final = struct.Struct("!IBI")
+"""The chunk's index, its coding, and the length of the payload, which is never longer than the chunk."""
+
+RAW: Final = 0
+"""The coding of a payload that is the chunk itself."""
+MISSING: Final = 255
+"""In place of a coding: the sender does not have the chunk."""
+
+OFFER_BYTES_MAX: Final = 4 << 20
+"""For an offer, and for its answer. Each stream may hold both in memory."""
+RUN_CHUNKS_MAX: Final = 1024
+"""256 MiB. The sender looks for the blob's file again before each run."""
