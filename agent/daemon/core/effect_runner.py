@@ -30,6 +30,7 @@ from agent.logic.membership.events import SendGossip
 from agent.logic.site.code_permission import NOT_ALLOWED
 from agent.logic.site.site_events_and_effects import (
     Ask,
+    BlobArriving,
     BlobDamaged,
     BlobFailed,
     BlobLoaded,
@@ -74,6 +75,8 @@ from agent.wire.mesh_calls import Call, Declined, Reply, Summand, UpdateParts
 from agent.wire.messagepack_codec import pack
 from agent.wire.placement_messages import HostFound, NoHostFound
 
+ARRIVAL_LOOK_S = 0.5
+"""Most fetches end before the first look, and no time limit is shorter."""
 SMALL_BLOB_BYTES_MAX = 4 << 20
 """Enough for the contributions of 10,000 sites; larger blobs are never read into this process."""
 
@@ -357,6 +360,7 @@ class EffectRunner:
         """Fetch a blob; ends in ``BlobStored`` or ``BlobFailed``."""
         sources = [RemoteBlobs(self._mesh, site, endpoint) for site, endpoint in effect.sources]
         pause = asyncio.timeout(None)
+        arrival = asyncio.create_task(self._report_arrival(effect.digest))
         try:
             if not sources and not self._blobs.is_held(effect.digest):
                 raise Unreachable("no living site is known to have it")
@@ -369,7 +373,16 @@ class EffectRunner:
         else:
             self._feed(BlobStored(effect.digest))
         finally:
+            arrival.cancel()
             self._fetches.pop(pause, None)
+
+    async def _report_arrival(self, digest: Digest) -> None:
+        """Feed ``BlobArriving`` once the fetch has received data."""
+        while True:
+            await asyncio.sleep(ARRIVAL_LOOK_S)
+            if (progress := self._blobs.progress(digest)) is not None and progress.wire_bytes:
+                self._feed(BlobArriving(digest))
+                return
 
     async def _pause_fetch(self, digest: Digest) -> None:
         for pause, fetched in self._fetches.items():

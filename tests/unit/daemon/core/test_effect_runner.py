@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Coroutine
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -19,6 +20,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.state import events as job
 from agent.logic.site.site_events_and_effects import (
     Ask,
+    BlobArriving,
     BlobFailed,
     BlobLoaded,
     BlobStored,
@@ -261,6 +263,18 @@ async def test_a_disk_that_fails_a_fetch_ends_the_fetch_and_nothing_else(
     monkeypatch.setattr(rig.blobs, "fetch", fetch)
     rig.effect_runner.perform(FetchBlob(MISSING, ((SITE, WHERE),)))
     assert await rig.settled() == [BlobFailed(MISSING, "[Errno 2] No such file or directory")]
+
+
+@pytest.mark.parametrize("wire_bytes", [0, 1])
+async def test_a_long_fetch_is_reported_as_arriving_only_if_data_comes(rig: Rig, monkeypatch, wire_bytes) -> None:
+    async def fetch(*_: object) -> None:
+        await asyncio.sleep(0.05)
+
+    monkeypatch.setattr("agent.daemon.core.effect_runner.ARRIVAL_LOOK_S", 0.001)
+    monkeypatch.setattr(rig.blobs, "fetch", fetch)
+    monkeypatch.setattr(rig.blobs, "progress", lambda _: SimpleNamespace(wire_bytes=wire_bytes))
+    rig.effect_runner.perform(FetchBlob(MISSING, ((SITE, WHERE),)))
+    assert await rig.settled() == [BlobArriving(MISSING)] * wire_bytes + [BlobStored(MISSING)]
 
 
 async def test_a_blob_that_was_made_anew_before_its_removal_stays(rig: Rig) -> None:
