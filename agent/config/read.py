@@ -58,7 +58,8 @@ def text_of(path: Path) -> str:
     except FileNotFoundError:
         raise ConfigError(
             f"there is no configuration at {path}",
-            mend="create a cluster with 'atoll init', join one with 'atoll join TOKEN', or name the file with --config",
+            mend="serve a model with 'atoll serve FILE', create a cluster with 'atoll init', join one with"
+            " 'atoll join TOKEN', or name the file with --config",
         ) from None
     except OSError as error:
         raise ConfigError(

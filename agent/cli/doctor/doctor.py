@@ -12,12 +12,17 @@ from pathlib import Path
 from agent import __version__
 from agent.cli.doctor.findings import Finding, failed_with, not_measured, read_findings
 from agent.cli.doctor.machine import machine_findings
+from agent.cli.doctor.summary import find_next_step, one_line, summarize
 from agent.cli.shared.config_lookup import admin_client, config_path, effective_settings, own_config, settings
+from agent.cli.shared.local_site_folder import LOCAL
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
 from agent.foundation.errors import AtollError, ConfigError, Unreachable, UsageError
 from agent.wire.answers.health import Checks
 from agent.wire.answers.status import Status
+
+FOR_CLUSTERS = ("only admin key", "backups")
+"""Checks whose advice does not apply to a lone site of ``atoll serve``, which nobody relies on."""
 
 
 def doctor(args: argparse.Namespace) -> int:
@@ -49,22 +54,15 @@ def _print(findings: list[Finding], args: argparse.Namespace, **more: str) -> in
     """``more``: further keys for ``--json``."""
     problems = [finding for finding in findings if not finding.ok]
     if args.json:
-        print_json({"checks": [finding.as_json() for finding in findings], **more})
+        print_json({"checks": [finding.as_json() for finding in findings], "next": find_next_step(findings), **more})
         return 1 if problems else 0
     for finding in findings:
         if args.problems and finding.ok and not finding.mend:
             continue
-        evidence = "; ".join(map(clean, finding.evidence.split("\n")))
-        print(f"{finding.word:7}  {clean(finding.check)}: {evidence}")
+        print(f"{finding.word:7}  {clean(finding.check)}: {one_line(finding.evidence)}")
         if finding.mend:
-            print(f"         try: {clean(finding.mend)}")
-    advice = sum(finding.word == "advice" for finding in findings)
-    found = f"{len(problems)} problem{'' if len(problems) == 1 else 's'}"
-    advised = f"{advice} piece{'' if advice == 1 else 's'} of advice"
-    summary = f"{len(findings)} checks: {found}, {advised}"
-    if unmeasured := sum(not finding.is_measured for finding in findings):
-        summary += f", {unmeasured} not measured"
-    print(summary)
+            print(f"         try: {one_line(finding.mend)}")
+    print("", *summarize(findings), sep="\n")
     return 1 if problems else 0
 
 
@@ -166,6 +164,8 @@ def _agent(args: argparse.Namespace, query: str) -> tuple[list[Finding], bool]:
         evidence=f"{status.state}, version {status.version}" + "".join(f"; {reason}" for reason in status.reasons),
         mend="" if is_well else "`atoll peers --why` shows what was tried",
     )
+    if status.jurisdiction == LOCAL and status.members.alive == 1:
+        checks = [replace(check, mend="") if check.ok and check.check in FOR_CLUSTERS else check for check in checks]
     return [agent, *_version(status.version), *checks], True
 
 

@@ -25,6 +25,11 @@ if TYPE_CHECKING:
 
 CREATE_OR_RUN_A_SITE = ("init", "join", "run")
 """These verbs never mean the site of ``atoll serve``, nor do those of features that create a site."""
+NO_SITE_ADVICE = """\
+`atoll serve FILE` or `atoll serve hf:OWNER/NAME` serves a model on this machine
+`atoll init` creates a cluster, `atoll join TOKEN` joins one, and `atoll login` uses one from here
+if an agent runs with other settings, name its --config
+if this machine should have joined by itself, `journalctl -u atoll-join` says why it did not"""
 
 
 def config_path(args: argparse.Namespace) -> Path:
@@ -121,10 +126,7 @@ def admin_client(args: argparse.Namespace) -> AdminClient:
             raise Unreachable(
                 "this machine is not a site yet",
                 why=f"there is no {DEFAULT_CONFIG}, and no agent responds on {DEFAULT_SOCKET}",
-                mend="`atoll init` creates a cluster, `atoll join TOKEN` joins one, `atoll login` uses one from here; "
-                "if it should have joined automatically,"
-                " `journalctl -u atoll-join` says why it did not; if an agent runs with other settings, "
-                "name its --config",
+                mend=NO_SITE_ADVICE,
             )
         return AdminClient(DEFAULT_SOCKET)
     return AdminClient(site_folders(args).admin_socket)

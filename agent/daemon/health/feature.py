@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from agent.daemon.api.data_provenance import answer_with, itemized, no_data, open_to_members
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.health import limit_usage
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.health.doctor import AdminDoctor
@@ -29,7 +30,13 @@ class HealthFeature(Feature):
 def wire_health(core: Core, audit: AuditLog, models: ModelsFeature) -> HealthFeature:
     """The status and the doctor also show the features that are added later."""
     settings, site = core.settings, core.site
-    commands, doctor = AdminCommands(core), AdminDoctor(core.findings)
+
+    def list_findings(reader: Audience) -> list[Finding]:
+        from agent.daemon.health.single_points import find_single_points  # noqa: PLC0415 - only the doctor needs it
+
+        return [*core.findings(reader), *find_single_points(site)]
+
+    commands, doctor = AdminCommands(core), AdminDoctor(list_findings)
     drain = Drain(settings.state_dir, core.driver.feed)
     status = AdminStatus(core, models.inference, commands, drain)
     report = SiteReport(status.status, lambda: site.swim.load, settings.state_dir)

@@ -47,7 +47,7 @@ def failing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
             readers = ~Audience.ALERTS if is_known_there else Audience.ALL
             what = f"the model {name} is failing at {other}, which is ejected while another site can serve it"
             key = f"the model {name} is failing at {other}, which is set aside while another site can answer"
-            yield replace(_finding("advice", what, failing, f"atoll doctor --site {other}", readers), alert_key=key)
+            yield replace(_finding("advice", what, failing, f"atoll doctor {other}", readers), alert_key=key)
 
 
 def _finding(

@@ -28,7 +28,7 @@ def test_with_the_agent_up_its_own_checks_are_added(atoll: "Atoll", founded: Pat
 def test_with_the_agent_down_everything_else_is_checked(bare: "Atoll", founded: Path, tmp_path: Path) -> None:
     found = bare("doctor", "--config", founded, "--socket", tmp_path / "none.sock")
     assert "not measured  agent: no agent responds" in found.out
-    assert found.out.endswith(" not measured\n")
+    assert " not measured\n" in found.out
     assert "ok       certificate: berlin" in found.out
 
 

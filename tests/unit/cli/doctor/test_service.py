@@ -118,3 +118,11 @@ def test_shareable_findings_lack_the_journal(monkeypatch):
     monkeypatch.setattr("agent.cli.doctor.doctor.run_checks", lambda *_, **__: [finding])
     assert "Meier" in finding.evidence
     assert shareable_checks(None)[0].evidence.endswith("last result exit-code")
+
+
+def test_a_packaged_site_is_told_that_admins_have_root(monkeypatch, tmp_path):
+    monkeypatch.setattr(doctor_service, "why_fixed", lambda _: "")
+    text = f'[site]\nstate_dir = "{tmp_path}"\n'
+    told = findings(parse(text))["consent to upgrades"]
+    assert (told.word, "runs as root" in told.evidence, "needs_consent = true" in told.mend) == ("advice", True, True)
+    assert findings(parse(f"{text}[upgrades]\nneeds_consent = true"))["consent to upgrades"].word == "ok"
