@@ -6,10 +6,11 @@ entry as for any part of a blob. Both then give the bare connection to their tra
 
 ==========  =========================================================================================================
 receiver    ``LENGTH`` and its offer; then any number of ``RUN``, without waiting for the answers
-sender      ``LENGTH`` and its answer to the offer; then for each chunk of each run, in order, ``FRAME`` and a payload
+sender      for each chunk of each run, in order, ``FRAME`` and a payload
 ==========  =========================================================================================================
 
-Offer and answer belong to the codings, and may be empty. Either site ends the stream by closing the connection.
+The offer is a ``agent.logic.distribution.base_offer.BaseOffer``; an empty one asks for raw chunks. Either site ends the
+stream by closing the connection.
 """
 
 import struct
@@ -25,10 +26,12 @@ FRAME: Final = struct.Struct("!IBI")
 
 RAW: Final = 0
 """The coding of a payload that is the chunk itself."""
+PIECES: Final = 1
+"""That of ``agent.logic.distribution.chunk_coding``."""
 MISSING: Final = 255
 """In place of a coding: the sender does not have the chunk."""
 
-OFFER_BYTES_MAX: Final = 4 << 20
-"""For an offer, and for its answer. Each stream may hold both in memory."""
+OFFER_BYTES_MAX: Final = 64 << 10
+"""The longest offer has 2,000 spans and 60 KB."""
 RUN_CHUNKS_MAX: Final = 1024
 """256 MiB. The sender looks for the blob's file again before each run."""

@@ -130,6 +130,9 @@ class KnownModel(Struct):
     """For a publisher's code: patterns of the models that it may call. Empty: any."""
     former_key: Annotated[bytes, AtMost(8)] = b""
     """The version that has answered in its place when its last load failed; empty if none is known to have."""
+    graph: Annotated[bytes, AtMost(32)] = b""
+    weights: Annotated[bytes, AtMost(32)] = b""
+    """Its first two files, if it has more than one: an ONNX graph says where the tensors of its weights are."""
 
     @property
     def kind(self) -> ModelKind:

@@ -59,6 +59,7 @@ from agent.logic.identity.certificates import Identity
 from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
 from agent.logic.identity.login_handshake import Purpose
 from agent.logic.membership.member import Member
+from agent.logic.site.blob_bases import SiteBases
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import Reconfigured
 from agent.logic.training.origin_policy import ALERT_RECEIVER
@@ -196,6 +197,7 @@ class Core:
         """Begin without features."""
         self.features: list[Feature] = []
         self.effect_runner.permissions = self.site.permissions
+        self.blobs.known_bases = SiteBases(self.site)
         self.effect_runner.cycle_of = self.site.site_jobs.cycle_of
         self.reloading = Reloading(self.settings, self.config, self._reconfigure)
         self.away: Callable[[], list[tuple[Identity, Endpoint]]] = list

@@ -5,6 +5,7 @@ Layout below one directory (names are digests in hex, never external input)::
     manifests/<digest>   the encoded manifest; there before any byte of data
     data/<digest>        the complete blob; its presence *is* completeness
     partial/<digest>     what a fetch has so far; chunks in place, the rest holes
+    layouts/<digest>     where its tensors are; a cache that any process may fill (``layout_files.py``)
     incoming/<random>    what is being put here; emptied by ``sweep``
 
 A chunk is hashed before it is written. Data moves to ``data/`` by fsync, rename and fsync of the directory. An
@@ -31,6 +32,7 @@ from agent.drivers.blobs.chunk_sources import ChunkSource
 from agent.drivers.blobs.fetch import BlobFetch
 from agent.drivers.blobs.fetch_progress import FetchProgress
 from agent.drivers.blobs.file_writing import BlobFiles, IncomingBlob, PartialFile, absent, file_chunks, name_of
+from agent.drivers.blobs.layout_files import LayoutFiles
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.directory_fsync_and_listing import blobs_in
 from agent.drivers.system.disk_errors import fault_of
@@ -38,7 +40,9 @@ from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, Corruption, NotFound
 from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.foundation.randomness import Rng
+from agent.logic.distribution.known_bases import KnownBases
 from agent.logic.distribution.manifest import Manifest, parse
+from agent.logic.distribution.tensor_layout import encode_layout
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES
 
 FETCHES_MAX: Final = 64
@@ -78,6 +82,8 @@ class BlobStore:
         self.room = self._files.room
         self.disk = directory.parent
         """A folder on the same disk that always exists."""
+        self.known_bases: KnownBases | None = None
+        """Set by a running site. Without it, a fetch finds equal chunks in other blobs, but no tensors."""
         self._rng = rng or Rng(secrets.randbits(64))
         self._parsed: dict[Digest, Manifest] = {}
         self._fetches: dict[Digest, BlobFetch] = {}
@@ -148,6 +154,18 @@ class BlobStore:
                 self.demote(digest)
                 raise Corruption(f"chunk {index} of blob {short(digest)} was damaged", why="disk error")
         raise NotFound(f"chunk {index} of blob {short(digest)} is not here yet")
+
+    def read_layout(self, digest: Digest, graph: Digest | None) -> bytes:
+        """Return the encoded layout of the blob's tensors; ``graph`` is as for ``LayoutFiles.get``.
+
+        Raises:
+            NotFound: the blob is not here, or is partial and has come without a layout.
+            Corruption: as ``read_manifest``.
+        """
+        layout = LayoutFiles(self._files).get(digest, self.manifest(digest).bytes, graph)
+        if not layout and not self.is_held(digest):
+            raise absent(digest)
+        return encode_layout(layout)
 
     def read_map(self, digest: Digest) -> bytes:
         """Return a bitmap of the chunks that are here; for a partial blob it is a hint.
@@ -357,7 +375,10 @@ class BlobStore:
         if fetch is None:
             if len(self._fetches) >= FETCHES_MAX:
                 raise Busy("too many blobs are being fetched", why=f"the limit is {FETCHES_MAX}")
-            fetch = BlobFetch(PartialFile(self._files, digest), digest, bytes_max, self._rng)
+            from agent.drivers.blobs.chunk_reuse import ChunkReuse  # noqa: PLC0415 - not needed to start a site
+
+            reuse = ChunkReuse(self._files, digest, self.known_bases)
+            fetch = BlobFetch(PartialFile(self._files, digest), reuse, digest, bytes_max, self._rng)
             self._fetches[digest] = fetch
             fetch.start(partial(self._forget, digest, fetch))
         fetch.add(sources, metered)
@@ -394,11 +415,12 @@ class BlobStore:
                 for path in files.incoming.iterdir():
                     path.unlink(missing_ok=True)
                     count += 1
-            with contextlib.suppress(FileNotFoundError):
-                for path in files.manifests.iterdir():
-                    if not ((files.data / path.name).exists() or (files.partial / path.name).exists()):
-                        path.unlink(missing_ok=True)
-                        count += 1
+            for folder in (files.manifests, files.layouts):
+                with contextlib.suppress(FileNotFoundError):
+                    for path in folder.iterdir():
+                        if not ((files.data / path.name).exists() or (files.partial / path.name).exists()):
+                            path.unlink(missing_ok=True)
+                            count += 1
             return count
 
         return await asyncio.to_thread(empty)

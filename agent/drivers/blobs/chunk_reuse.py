@@ -1,57 +1,149 @@
-"""Finds a blob's chunks in other local blobs, so that a new version of a model is only fetched in part.
+"""Finds what a site has of a blob that it is about to fetch, so that a new version of a model only travels in part.
 
-Chunks are compared by hash. They start at fixed offsets, so only data at the same offset modulo the chunk size
-is found: weights that training did not change, in files of the same layout.
+Spans of stored blobs are found in two ways. Manifests show equal chunks, with any source and any format, but only if
+the data has not moved within a chunk. Layouts show equal tensors wherever they are, and the counterparts of changed
+ones. Chunks that can be put together from the spans are verified and stored. The remaining spans are offered to each
+source, which may then send differences (``agent.drivers.transfer.coding``).
+
+Only manifests, headers and a sample of each tensor are read in the search.
 """
 
-import os
-from collections.abc import Callable, Iterator
-from pathlib import Path
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import closing
+from typing import Final
 
+from agent.drivers.blobs.base_files import BaseFiles
+from agent.drivers.blobs.file_writing import BlobFiles
+from agent.drivers.blobs.layout_files import LayoutFiles
+from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.directory_fsync_and_listing import blobs_in
 from agent.foundation.errors import AtollError
-from agent.foundation.ids import Digest
+from agent.foundation.ids import Digest, SiteId, short
+from agent.logic.distribution.base_offer import build_offer, encode_offer
+from agent.logic.distribution.chunk_assembly import assemble, chunks_of, spans_of_equal_chunks
+from agent.logic.distribution.known_bases import Base, KnownBases
 from agent.logic.distribution.manifest import Manifest, parse
+from agent.logic.distribution.tensor_layout import Layout
+from agent.logic.distribution.tensor_matching import Span, TensorMatches
 
-BLOBS_SEARCHED_MAX = 256
-MANIFEST_BYTES_READ_MAX = 32 << 20
+BLOBS_SEARCHED_MAX: Final = 256
+"""The newest blobs, beside the other versions of the same model."""
+MANIFEST_BYTES_READ_MAX: Final = 32 << 20
 """Limit for all manifests together: half a second of hashing and decoding."""
+LAYOUT_FROM_BYTES: Final = 1 << 20
+"""For less, asking for a layout would take longer than the transfer that it might save."""
+SEARCH_S: Final = 1.0
+SEARCH_BYTES_PER_S: Final = 1e9
+"""Unrelated blobs are searched for ``SEARCH_S``, and for as long as the missing bytes would take at this rate."""
+SEARCH_S_MAX: Final = 30.0
+"""Also for other versions. Only the first search of a blob takes long: a spinning disk needs 10 ms for each tensor."""
+
+Store = Callable[[int, bytes], bool]
+"""Verifies and stores a chunk; False if it is wrong."""
+
+_log = logging.getLogger(__name__)
 
 
-def shared_chunks(
-    folder: Path, read_manifest: Callable[[Digest], bytes], manifest: Manifest, held: set[int]
-) -> Iterator[tuple[int, bytes]]:
-    """Yield chunks that are missing in ``held`` and exist in complete blobs in ``folder``, newest first.
+class ChunkReuse:
+    """The use of stored blobs for one fetch."""
 
-    Each chunk is read once for all its indices. The data is not verified; the caller does that when storing it.
-    """
-    missing: dict[bytes, list[int]] = {}
-    for index, chunk in enumerate(manifest.chunks):
-        if index not in held:
-            missing.setdefault(chunk, []).append(index)
-    bytes_read = 0
-    for other in _newest(folder):
-        if not missing or bytes_read > MANIFEST_BYTES_READ_MAX:
-            return
+    def __init__(self, files: BlobFiles, digest: Digest, known: KnownBases | None) -> None:
+        """Without ``known``, only equal chunks are found."""
+        self._files, self._layouts = files, LayoutFiles(files)
+        self._digest, self._known = digest, known
+        self._spans: dict[Digest, list[Span]] = {}
+        """The counterparts of what is still missing."""
+        self._is_cancelled = False
+
+    async def store_chunks(
+        self, manifest: Manifest, held: set[int], store: Store, ask_for_layout: Callable[[], Awaitable[Layout]]
+    ) -> None:
+        """Store the chunks that need not travel, and add them to ``held``; raises only what ``store`` does."""
+        before = len(held)
         try:
-            encoded = read_manifest(other)
+            sizes = await asyncio.to_thread(self._list_blobs)
+            bases = self._choose_bases(sizes) if _missing_bytes(manifest, held) >= LAYOUT_FROM_BYTES else []
+            related = (base.digest for base in bases if base.is_related)
+            searched = dict.fromkeys((*related, *list(sizes)[:BLOBS_SEARCHED_MAX]))
+            await asyncio.to_thread(self._use_equal_chunks, manifest, held, store, searched)
+            if bases and len(held) < len(manifest.chunks) and (layout := await ask_for_layout()):
+                await asyncio.to_thread(self._use_tensors, manifest, held, store, layout, bases, sizes)
+        except asyncio.CancelledError:
+            self._is_cancelled = True  # ends the thread
+            raise
+        if found := len(held) - before:
+            _log.info(
+                "blob %s: %d of its %d chunks are in other blobs here", short(self._digest), found, len(manifest.chunks)
+            )
+
+    def offer_for(self, site: SiteId) -> bytes:
+        """Return the offer for a source. It names only blobs that the source may hold."""
+        if (known := self._known) is None:
+            return encode_offer(build_offer({}))
+        allowed = {base: spans for base, spans in self._spans.items() if known.may_hold(site, base)}
+        return encode_offer(build_offer(allowed, is_metered=known.is_metered(site)))
+
+    def _list_blobs(self) -> dict[Digest, int]:
+        """Return the sizes of the complete blobs, the newest first."""
+        found = sorted((status.st_mtime, digest, status.st_size) for digest, status in blobs_in(self._files.data))
+        return {digest: size for _, digest, size in reversed(found)}
+
+    def _choose_bases(self, sizes: dict[Digest, int]) -> list[Base]:
+        if self._known is None:
+            return []
+        large = [digest for digest, size in sizes.items() if size >= LAYOUT_FROM_BYTES]
+        chosen = self._known.choose(self._digest, large[:BLOBS_SEARCHED_MAX])
+        return [base for base in chosen if sizes.get(base.digest, 0) >= LAYOUT_FROM_BYTES]
+
+    def _use_equal_chunks(self, manifest: Manifest, held: set[int], store: Store, blobs: Iterable[Digest]) -> None:
+        bytes_read, wanted = 0, frozenset(manifest.chunks)
+        for other in blobs:
+            if len(held) == len(manifest.chunks) or bytes_read > MANIFEST_BYTES_READ_MAX or self._is_cancelled:
+                return
+            try:
+                encoded = self._files.read_manifest(other)
+                known = parse(other, encoded)
+            except AtollError:  # damaged or removed
+                continue
             bytes_read += len(encoded)
-            yield from _common(folder / other.hex(), parse(other, encoded), missing)
-        except (AtollError, OSError):
-            continue  # damaged or removed: only an optimization
+            if not wanted.isdisjoint(known.chunks):
+                self._assemble(manifest, held, store, spans_of_equal_chunks(manifest, held, other, known))
+
+    def _use_tensors(
+        self,
+        manifest: Manifest,
+        held: set[int],
+        store: Store,
+        layout: Layout,
+        bases: Sequence[Base],
+        sizes: dict[Digest, int],
+    ) -> None:
+        self._layouts.keep(self._digest, layout)  # for the sites that fetch from this one meanwhile
+        matches, began = TensorMatches(layout, manifest.bytes), monotonic_s()
+        unrelated_s = min(SEARCH_S + _missing_bytes(manifest, held) / SEARCH_BYTES_PER_S, SEARCH_S_MAX)
+        for base in bases:
+            if self._is_cancelled or monotonic_s() - began > (SEARCH_S_MAX if base.is_related else unrelated_s):
+                break
+            if of_base := self._layouts.get(base.digest, sizes[base.digest], base.graph):
+                matches.add(base.digest, of_base)
+        self._assemble(manifest, held, store, matches.best_spans({base.digest for base in bases if base.is_as_open}))
+        self._spans = {
+            base: [span for span in spans if not held.issuperset(chunks_of([span], manifest.chunk_bytes))]
+            for base, spans in matches.spans_by_base().items()
+        }
+
+    def _assemble(self, manifest: Manifest, held: set[int], store: Store, spans: Sequence[Span]) -> None:
+        def store_unless_cancelled(index: int, data: bytes) -> bool:
+            if self._is_cancelled:
+                raise asyncio.CancelledError
+            return store(index, data)
+
+        with closing(BaseFiles(self._files.data)) as files:
+            for index in assemble(manifest, held, spans, files.read, store_unless_cancelled):
+                held.add(index)
 
 
-def _common(path: Path, known: Manifest, missing: dict[bytes, list[int]]) -> Iterator[tuple[int, bytes]]:
-    indices = [index for index, chunk in enumerate(known.chunks) if chunk in missing]
-    if not indices:
-        return
-    with path.open("rb", buffering=0) as stream:
-        for index in indices:
-            places = missing.pop(known.chunks[index], [])
-            data = os.pread(stream.fileno(), known.length(index), known.offset(index))
-            yield from ((place, data) for place in places)
-
-
-def _newest(folder: Path) -> list[Digest]:
-    found = sorted(((status.st_mtime, digest) for digest, status in blobs_in(folder)), reverse=True)
-    return [digest for _, digest in found[:BLOBS_SEARCHED_MAX]]
+def _missing_bytes(manifest: Manifest, held: set[int]) -> int:
+    return (len(manifest.chunks) - len(held)) * manifest.chunk_bytes

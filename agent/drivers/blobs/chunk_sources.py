@@ -3,7 +3,7 @@
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol, runtime_checkable
 
-from agent.foundation.ids import Digest
+from agent.foundation.ids import Digest, SiteId
 from agent.logic.distribution.chunk_availability import ChunkAvailability
 from agent.logic.distribution.manifest import Manifest
 from agent.wire.internal.transfers import FetchRun, Received, StreamedBlob
@@ -51,6 +51,11 @@ class StreamingSource(ChunkSource, Protocol):
     """A source that may also send streams."""
 
     @property
+    def site(self) -> SiteId:
+        """The member that it is."""
+        ...
+
+    @property
     def streams(self) -> bool:
         """Whether its release does."""
         ...
@@ -60,8 +65,14 @@ class StreamingSource(ChunkSource, Protocol):
         """None: not measured."""
         ...
 
-    def stream(self, blob: StreamedBlob, file: int, *, is_coded: bool) -> AbstractAsyncContextManager[ChunkStream]:
+    async def layout(self, digest: Digest) -> bytes:
+        """Return the blob's encoded layout of tensors; only if it ``streams``."""
+        ...
+
+    def stream(self, blob: StreamedBlob, file: int, offer: bytes) -> AbstractAsyncContextManager[ChunkStream]:
         """Open a stream into the file with this descriptor; nothing is written after the block.
+
+        ``offer``: see ``agent.wire.blob_stream``.
 
         Raises:
             Busy: one of the sites takes no stream now.

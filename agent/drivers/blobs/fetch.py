@@ -3,11 +3,12 @@
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Container, Sequence
-from typing import Any, Final, assert_never
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, assert_never
 
 from agent.drivers.blobs.chunk_sources import ChunkSink, ChunkSource, StreamingSource
 from agent.drivers.blobs.fetch_progress import FetchProgress, ProgressMeter
-from agent.drivers.blobs.source_reader import SILENCE_S, Destination, SourceReader
+from agent.drivers.blobs.source_reader import SIGN_OF_LIFE_S, SILENCE_S, Destination, SourceReader
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.link_timeouts import SlowestLink, link_timeout, progress_timeout
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
@@ -29,6 +30,10 @@ from agent.logic.distribution.fetch_schedule import (
     SourceAdded,
 )
 from agent.logic.distribution.manifest import Manifest, parse
+from agent.logic.distribution.tensor_layout import Layout, parse_layout
+
+if TYPE_CHECKING:
+    from agent.drivers.blobs.chunk_reuse import ChunkReuse
 
 STREAMED_BYTES_MIN: Final = 8 << 20
 """Less comes chunk by chunk: a stream costs five round trips, and may have to start a process at each site."""
@@ -37,14 +42,16 @@ MANIFEST_STAGGER_S: Final = 0.5
 """If a source has not sent the manifest after this time, the next source is asked too."""
 MANIFEST_BYTES_PER_S_MIN: Final = 64 << 10
 """That waits while manifests arrive at this rate."""
+LAYOUT_SOURCES_MAX: Final = 3
+"""Sources that are asked for the layout of tensors. A site that has only a part of the blob may lack it."""
 
 
 class BlobFetch:
     """One fetch, shared by all callers that want the blob."""
 
-    def __init__(self, sink: ChunkSink, digest: Digest, bytes_max: int, rng: Rng) -> None:
+    def __init__(self, sink: ChunkSink, reuse: "ChunkReuse", digest: Digest, bytes_max: int, rng: Rng) -> None:
         """Call ``start`` to begin."""
-        self._sink = sink
+        self._sink, self._reuse = sink, reuse
         self._digest = digest
         self._bytes_max = bytes_max
         self._rng = rng
@@ -125,12 +132,14 @@ class BlobFetch:
                     why=f"at most {self._bytes_max} are allowed here",
                 )
             held = await asyncio.to_thread(self._sink.open, encoded, manifest)
+            await self._reuse_chunks(manifest, held)
             missing = len(manifest.chunks) - len(held)
-            self._meter.begin(manifest.bytes, _stored_bytes(manifest, missing), monotonic_s())
             self._may_stream = missing * manifest.chunk_bytes >= STREAMED_BYTES_MIN
-            destination = Destination(self._digest, manifest, self._sink, self._events.put_nowait, self._count_bytes)
+            destination = Destination(
+                self._digest, manifest, self._sink, self._events.put_nowait, self._count_bytes, self._reuse.offer_for
+            )
             self._destination = destination
-            for name in sorted(self._sources, key=lambda name: (name in self._metered, name != self._answered)):
+            for name in self._best_first():
                 self._add_reader(name, destination)
             async with link_timeout(None) as slowest:
                 await self._chunks(manifest, held, slowest)
@@ -139,6 +148,9 @@ class BlobFetch:
         finally:
             await self._stop_requests()
             await asyncio.to_thread(self._sink.close)
+
+    def _best_first(self) -> list[str]:
+        return sorted(self._sources, key=lambda name: (name in self._metered, name != self._answered))
 
     async def _stop_requests(self) -> None:
         self._destination = None
@@ -192,6 +204,34 @@ class BlobFetch:
             encoded = await self._sources[name].manifest(self._digest)
         await asyncio.to_thread(parse, self._digest, encoded)
         return encoded
+
+    # --- what is here already --------------------------------------------------------------------
+    async def _reuse_chunks(self, manifest: Manifest, held: set[int]) -> None:
+        """Store the chunks that other blobs have, and add them to ``held``. That may take minutes, and is progress."""
+
+        def stored_bytes() -> int:
+            return _stored_bytes(manifest, len(manifest.chunks) - len(held))
+
+        self._meter.begin(manifest.bytes, stored_bytes(), monotonic_s())
+        write, layout = partial(self._sink.write, manifest), partial(self._layout, manifest)
+        task = asyncio.create_task(self._reuse.store_chunks(manifest, held, write, layout))
+        try:
+            while not task.done():
+                await asyncio.wait([task], timeout=SIGN_OF_LIFE_S)
+                self._meter.note_stored(stored_bytes(), monotonic_s())
+            task.result()
+        finally:
+            await _cancel([task])
+
+    async def _layout(self, manifest: Manifest) -> Layout:
+        """Return the layout of tensors; empty if the sources do not have it."""
+        sources = (self._sources[name] for name in self._best_first())
+        able = [source for source in sources if isinstance(source, StreamingSource) and source.streams]
+        for source in able[:LAYOUT_SOURCES_MAX]:
+            with contextlib.suppress(AtollError, OSError):
+                async with progress_timeout(SILENCE_S, on_bytes=partial(self._count_bytes, source.name)):
+                    return parse_layout(await source.layout(self._digest), manifest.bytes)
+        return ()
 
     # --- the chunks ------------------------------------------------------------------------------
     async def _chunks(self, manifest: Manifest, held: set[int], slowest: SlowestLink) -> None:

@@ -7,7 +7,6 @@ A blob being stored is an ``IncomingBlob`` file, which becomes the blob or is de
 import contextlib
 import errno
 import hashlib
-import logging
 import os
 import secrets
 import stat
@@ -17,7 +16,6 @@ from itertools import count
 from pathlib import Path
 from typing import BinaryIO
 
-from agent.drivers.blobs.chunk_reuse import shared_chunks
 from agent.drivers.blobs.quota import BlobQuota
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.disk_errors import as_store_fault, fault_of
@@ -27,8 +25,6 @@ from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.logic.distribution.manifest import Manifest, build, digest_of, encode
 from agent.wire.internal.transfers import StreamedBlob
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MESH_BODY_BYTES_MAX
-
-_log = logging.getLogger(__name__)
 
 
 class BlobFiles:
@@ -41,6 +37,7 @@ class BlobFiles:
         self.data = directory / "data"
         self.partial = directory / "partial"
         self.incoming = directory / "incoming"
+        self.layouts = directory / "layouts"
         self.room = BlobQuota((self.data, self.partial), reserve_bytes=reserve_bytes, bytes_max=bytes_max)
         self._marked: set[Digest] = set()
         self._removing = threading.Lock()
@@ -141,6 +138,7 @@ class BlobFiles:
             for path in (
                 *(folder / name_of(digest) for folder in (self.data, self.partial)),
                 self.map_path(digest),
+                self.layouts / name_of(digest),
                 self.manifests / name_of(digest),
             ):
                 try:
@@ -260,29 +258,13 @@ class PartialFile:
             if not held:
                 self._discard()
             raise
-        return held | self._copy_local_chunks(manifest, held)
+        return held
 
     def _discard(self) -> None:
         """Delete the empty partial file, which would count against the quota."""
         self.close()
         self._files.drop_partial(self._digest)
         self._files.room.release(self._path.name)
-
-    def _copy_local_chunks(self, manifest: Manifest, held: set[int]) -> set[int]:
-        """Copy chunks from other local blobs; return their indices."""
-        copied: set[int] = set()
-        files = self._files
-        for index, data in shared_chunks(files.data, files.read_manifest, manifest, held):
-            if self.write(manifest, index, data):
-                copied.add(index)
-        if copied:
-            _log.info(
-                "blob %s: %d of its %d chunks are in other blobs here",
-                short(self._digest),
-                len(copied),
-                len(manifest.chunks),
-            )
-        return copied
 
     def write(self, manifest: Manifest, index: int, data: bytes) -> bool:
         """Verify and store a chunk; False if its hash is wrong."""

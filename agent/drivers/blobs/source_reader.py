@@ -19,7 +19,7 @@ from agent.drivers.system.link_timeouts import link_timeout, progress_timeout
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, Busy, Corruption, NotFound, StoreFault
 from agent.foundation.frozen_struct import Struct
-from agent.foundation.ids import Digest, short
+from agent.foundation.ids import Digest, SiteId, short
 from agent.logic.distribution.fetch_schedule import BytesArrived, ChunksArrived, ChunksFailed, FetchEvent
 from agent.logic.distribution.manifest import Manifest
 from agent.wire.blob_stream import RUN_CHUNKS_MAX
@@ -52,6 +52,8 @@ class Destination(Struct):
     """An exception ends the fetch."""
     count_bytes: Callable[[str, int], None]
     """Called with a source, and bytes that have come from it."""
+    offer_for: Callable[[SiteId], bytes]
+    """Returns the offer with which a stream from a site begins."""
 
 
 @dataclass(slots=True, eq=False)
@@ -201,7 +203,8 @@ class SourceReader:
     async def _run_lane(self, source: StreamingSource, lane: _Lane) -> None:
         blob, file = self._to.sink.for_streams(self._to.manifest)
         try:
-            async with source.stream(blob, file, is_coded=lane.is_coded) as stream:
+            offer = self._to.offer_for(source.site) if lane.is_coded else b""
+            async with source.stream(blob, file, offer) as stream:
                 lane.stream = stream
                 self._dispatch()
                 try:

@@ -46,14 +46,14 @@ class BlobStreams:
 
     @contextlib.asynccontextmanager
     async def open(
-        self, site: SiteId, address: Address, context: ssl.SSLContext, blob: StreamedBlob, file: int, *, is_coded: bool
+        self, site: SiteId, address: Address, context: ssl.SSLContext, blob: StreamedBlob, file: int, offer: bytes
     ) -> AsyncIterator[Stream]:
         """See ``chunk_sources.StreamingSource.stream``; ``address`` and ``context`` are those for the gateway."""
         with self._process.place():
             made, peer = await self._connect(site, address, context, PATH.format(digest=blob.digest.hex()))
             try:
                 await self._process.wait_until_ready()
-                start = StartReceiving(str(self._identity_dir), site, blob, is_coded)
+                start = StartReceiving(str(self._identity_dir), site, blob, offer)
                 stream = self._process.start_stream(start, made.socket, (file,))
             except BaseException:
                 made.close()

@@ -24,6 +24,7 @@ from agent.foundation.errors import AtollError, Malformed, NotFound, NotUndersto
 from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS
 from agent.logic.distribution.chunk_availability import HOLDING_BYTES_MAX, ChunkAvailability, parse_holding
+from agent.logic.distribution.tensor_layout import LAYOUT_BYTES_MAX
 from agent.logic.membership.member import Member
 from agent.logic.site.unreachable_reason_codes import NO_ANSWER, UnreachableReason
 from agent.wire.capability_levels import Capability, supports
@@ -261,7 +262,7 @@ class MeshClient:
         return body
 
     def open_stream(
-        self, site: SiteId, endpoint: Endpoint, blob: StreamedBlob, file: int, *, is_coded: bool
+        self, site: SiteId, endpoint: Endpoint, blob: StreamedBlob, file: int, offer: bytes
     ) -> AbstractAsyncContextManager[ChunkStream]:
         """See ``chunk_sources.StreamingSource.stream``."""
         self._require_certificate()
@@ -270,7 +271,7 @@ class MeshClient:
 
             self._streams = BlobStreams(self._identity_dir, self._verify, self._dial)
         address = Address(endpoint.host, endpoint.data_port)
-        return self._streams.open(site, address, self._data_context, blob, file, is_coded=is_coded)
+        return self._streams.open(site, address, self._data_context, blob, file, offer)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -293,6 +294,11 @@ class RemoteBlobs:
         return short(self._site)
 
     @property
+    def site(self) -> SiteId:
+        """The site's id."""
+        return self._site
+
+    @property
     def streams(self) -> bool:
         """Whether the site's release sends streams."""
         member = self._client.member(self._site)
@@ -304,13 +310,17 @@ class RemoteBlobs:
         member = self._client.member(self._site)
         return None if member is None else member.rtt_s
 
-    def stream(self, blob: StreamedBlob, file: int, *, is_coded: bool) -> AbstractAsyncContextManager[ChunkStream]:
+    def stream(self, blob: StreamedBlob, file: int, offer: bytes) -> AbstractAsyncContextManager[ChunkStream]:
         """Open a stream into the file."""
-        return self._client.open_stream(self._site, self._endpoint, blob, file, is_coded=is_coded)
+        return self._client.open_stream(self._site, self._endpoint, blob, file, offer)
 
     async def manifest(self, digest: Digest) -> bytes:
         """Fetch the encoded manifest."""
         return await self._get(digest, "manifest", MESH_BODY_BYTES_MAX)
+
+    async def layout(self, digest: Digest) -> bytes:
+        """Fetch the encoded layout of tensors."""
+        return await self._get(digest, "layout", LAYOUT_BYTES_MAX)
 
     async def held(self, digest: Digest) -> ChunkAvailability:
         """Ask which chunks the site has now."""

@@ -28,6 +28,13 @@ def is_joined(descriptor: int) -> bool:
     return size >= _FOOTER.size and os.pread(descriptor, len(MAGIC), size - len(MAGIC)) == MAGIC
 
 
+def graph_range(descriptor: int) -> range | None:
+    """Return where the graph is in an open file; None if it is not a joined one, or its footer is damaged."""
+    end = os.fstat(descriptor).st_size - _FOOTER.size
+    length, magic = _FOOTER.unpack(os.pread(descriptor, _FOOTER.size, end)) if end >= 0 else (0, b"")
+    return range(end - length, end) if magic == MAGIC and length <= end else None
+
+
 def split(content: bytes | memoryview | mmap.mmap) -> tuple[memoryview, memoryview | None]:
     """Return the graph and the weights of a file; no weights if it is not a joined one.
 

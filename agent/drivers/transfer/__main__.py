@@ -9,7 +9,7 @@ from typing import Final
 
 import agent
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
-from agent.drivers.transfer.coding import RawCoding, open_decoder
+from agent.drivers.transfer.coding import Decoder
 from agent.drivers.transfer.receiving import Receiver
 from agent.drivers.transfer.sending import Sender
 from agent.drivers.transfer.stream_socket import secure
@@ -42,7 +42,7 @@ def run_stream(start: StartSending | StartReceiving, descriptors: list[int]) -> 
             if isinstance(start, StartSending):
                 Sender(link, parent, start.blob).run()
             else:
-                decoder = open_decoder(start.blob) if start.is_coded else RawCoding()
+                decoder = Decoder(start.blob, start.offer)
                 stack.callback(decoder.close)
                 Receiver(link, parent, start.blob, descriptors[2], decoder).run()
         except (AtollError, OSError) as error:

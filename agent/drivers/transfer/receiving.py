@@ -16,7 +16,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.transfer.coding import Buffer, Decoder
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import ID_BYTES
-from agent.wire.blob_stream import FRAME, LENGTH, MISSING, OFFER_BYTES_MAX, RUN
+from agent.wire.blob_stream import FRAME, LENGTH, MISSING, RUN
 from agent.wire.internal.transfers import FROM_TRANSFERS, TO_TRANSFERS, FetchRun, Received, StreamedBlob
 
 REPORT_S: Final = 0.02
@@ -54,13 +54,6 @@ class Receiver:
             AtollError: the sender breaks the protocol, or the parent has ended the stream.
         """
         self._write(LENGTH.pack(len(self._decoder.offer)) + self._decoder.offer)
-        self._read_into(self._header[: LENGTH.size])
-        (length,) = LENGTH.unpack_from(self._header)
-        if length > OFFER_BYTES_MAX:
-            raise Malformed(f"an answer of {length:,} bytes", why=f"the limit is {OFFER_BYTES_MAX:,}")
-        answer = bytearray(length)
-        self._read_into(memoryview(answer))
-        self._decoder.begin(bytes(answer))
         while True:
             self._read_into(self._header)
             if not self._runs:

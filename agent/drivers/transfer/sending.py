@@ -9,18 +9,25 @@ import errno
 import math
 import os
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from agent.drivers.blobs.file_writing import BlobFiles, name_of
 from agent.drivers.processes.blocking_channel import BlockingChannel, closed_error
 from agent.drivers.system.clock import monotonic_s
-from agent.drivers.transfer.coding import Buffer, Encoder, open_encoder
+from agent.drivers.transfer.coding import Buffer, Encoder
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest
 from agent.wire.blob_stream import FRAME, LENGTH, MISSING, OFFER_BYTES_MAX, RAW, RUN, RUN_CHUNKS_MAX
-from agent.wire.internal.transfers import FROM_TRANSFERS, TO_TRANSFERS, StreamedBlob, TurnAsked
+from agent.wire.internal.transfers import (
+    FROM_TRANSFERS,
+    TO_TRANSFERS,
+    BasesAsked,
+    BasesGranted,
+    StreamedBlob,
+    TurnAsked,
+)
 
 UNLIMITED_S: Final = 0.5
 """Without an upload limit, the gateway is asked again after this time: one may have been set."""
@@ -68,9 +75,7 @@ class Sender:
             (length,) = LENGTH.unpack(self._read(LENGTH.size))
             if length > OFFER_BYTES_MAX:
                 raise Malformed(f"an offer of {length:,} bytes", why=f"the limit is {OFFER_BYTES_MAX:,}")
-            with contextlib.closing(open_encoder(self._blob, self._read(length))) as encoder:
-                self._send(LENGTH.pack(len(encoder.answer)) + encoder.answer)
-                self._rate = LinkRate()  # that time was the gateway's, not the link's
+            with contextlib.closing(Encoder(self._blob, self._read(length), self._ask_for_bases)) as encoder:
                 while True:
                     self._send_run(self._read_run(), encoder)
 
@@ -137,13 +142,20 @@ class Sender:
         """Return how many of the bytes may go now. The gateway has the upload limit, for all streams and routes."""
         if monotonic_s() < self._unlimited_until:
             return wanted_bytes
-        self._parent.send(FROM_TRANSFERS.pack(TurnAsked(wanted_bytes)))
-        if (frame := self._parent.receive()) is None:
-            raise closed_error()
-        if granted := TO_TRANSFERS.unpack(frame[0]).bytes:
+        if granted := self._ask_gateway(TurnAsked(wanted_bytes)).bytes:
             return int(granted)
         self._unlimited_until = monotonic_s() + UNLIMITED_S
         return wanted_bytes
+
+    def _ask_for_bases(self, bases: Sequence[bytes]) -> BasesGranted:
+        granted: BasesGranted = self._ask_gateway(BasesAsked(tuple(bases)))
+        return granted
+
+    def _ask_gateway(self, question: TurnAsked | BasesAsked) -> Any:
+        self._parent.send(FROM_TRANSFERS.pack(question))
+        if (frame := self._parent.receive()) is None:
+            raise closed_error()
+        return TO_TRANSFERS.unpack(frame[0])
 
     def _read(self, count: int) -> bytes:
         data = bytearray()

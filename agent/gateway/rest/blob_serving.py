@@ -3,11 +3,13 @@
 Only blobs that the view lists are served, and only to sites whose certificate places them in a jurisdiction that the
 blob's label allows; an update only to its readers. A blob that is still being fetched is served as far as it is
 complete. An audit entry is on disk before a site gets the first part of a blob, and again before it resumes after
-``READER_S``.
+``READER_S``. The same holds for the base of a difference, since a site that only claims to have one could work out its
+bytes; that entry has a size of 0.
 """
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Sequence
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -32,7 +34,7 @@ from agent.logic.distribution.chunk_availability import READERS_MAX, ChunkAvaila
 from agent.logic.distribution.manifest import Manifest
 from agent.logic.identity.certificates import Identity
 from agent.wire import blob_stream
-from agent.wire.internal.transfers import StreamedBlob
+from agent.wire.internal.transfers import BasesGranted, StreamedBlob
 from agent.wire.residency_matching import is_within
 
 if TYPE_CHECKING:
@@ -67,6 +69,7 @@ def blob_routes(gateway: Gateway) -> list[Route]:
         Route("GET", "/blobs/{digest}/manifest", blobs.manifest, MEMBERS, entry, ports=Ports.SITES),
         Route("GET", "/blobs/{digest}/held", blobs.held, MEMBERS, entry, ports=Ports.SITES),
         Route("GET", "/blobs/{digest}/chunks/{index}", blobs.chunk, MEMBERS, entry, ports=Ports.SITES),
+        Route("GET", "/blobs/{digest}/layout", blobs.layout, MEMBERS, entry, ports=Ports.SITES),
         Route("GET", blob_stream.PATH, blobs.stream, MEMBERS, entry, ports=Ports.SITES),
     ]
 
@@ -101,7 +104,7 @@ class Readers:
 
 
 class BlobEndpoints:
-    """``GET /blobs/<hex>/manifest``, ``.../held``, ``.../chunks/<index>`` and ``.../stream`` on the data port."""
+    """``GET /blobs/<hex>/manifest``, ``.../held``, ``.../layout``, ``.../chunks/<index>`` and ``.../stream``."""
 
     def __init__(
         self,
@@ -150,6 +153,13 @@ class BlobEndpoints:
         body = encode_holding(ChunkAvailability(chunks, *readers))
         return web.Response(body=body, content_type=_BYTES)
 
+    async def layout(self, request: web.Request) -> web.Response:
+        """Send where the blob's tensors are."""
+        digest = await self._allowed(request)
+        async with self._reads:
+            data = await asyncio.to_thread(self._store.read_layout, digest, self._state.view.graph_of(digest))
+        return web.Response(body=data, content_type=_BYTES)
+
     async def chunk(self, request: web.Request) -> web.Response:
         """Send one chunk, which is checked against the manifest when it is read."""
         digest = await self._allowed(request)
@@ -174,8 +184,17 @@ class BlobEndpoints:
         site, relay, digest = request[CALLER], request.get(RELAY), await self._allowed(request)
         manifest = await self._read_manifest(digest)
 
+        bases: list[Digest] = []
+
         def require_allowed() -> tuple[str, ...]:
-            return self._label_for(self._callers.verify(leaf), digest)
+            identity = self._callers.verify(leaf)
+            for base in bases:
+                self._label_for(identity, base)
+            return self._label_for(identity, digest)
+
+        async def grant_bases(offered: Sequence[bytes]) -> BasesGranted:
+            bases[:] = await self._usable_bases(self._callers.verify(leaf), offered, relay)
+            return BasesGranted(tuple(bases), self._state.view.graph_of(digest) or b"")
 
         async def take_turn(size: int) -> int:
             granted = await self._wait_for_turn(site, size)
@@ -184,8 +203,19 @@ class BlobEndpoints:
 
         self._streams = self._streams or SentStreams(self._identity_dir)
         blob = StreamedBlob(str(self._directory.absolute()), digest, manifest.bytes, manifest.chunk_bytes)
-        await self._streams.serve(request, blob, StreamTerms(site, relay is not None, require_allowed, take_turn))
+        terms = StreamTerms(site, relay is not None, require_allowed, take_turn, grant_bases)
+        await self._streams.serve(request, blob, terms)
         return web.Response()
+
+    async def _usable_bases(self, identity: Identity, offered: Sequence[bytes], relay: SiteId | None) -> list[Digest]:
+        """Return the blobs that are here and that the site may fetch, each with its audit entry."""
+        usable = []
+        for base in map(Digest, offered):
+            label = self._state.view.label(base)
+            if label is not None and not self._why_refused(identity, base, label) and self._store.is_held(base):
+                await self._control.blob(base, identity.site, label, 0, relay)
+                usable.append(base)
+        return usable
 
     def close_relayed(self) -> None:
         """End the streams that pass a relay."""
@@ -222,17 +252,18 @@ class BlobEndpoints:
         label = self._state.view.label(digest) if self._state.has_view else None
         if label is None:
             raise NotFound(f"no blob {short(digest)} here")
-        name, place, why = identity.claims.name, identity.claims.jurisdiction, ""
-        if is_within(place, label, self._state.view.groups):  # the certificate may be from before a move
-            place = self._state.view.moved.get(identity.site, place)
-        if not is_within(place, label, self._state.view.groups):
-            why = f"it may be held in {', '.join(label)}, the site is in {place}"
-        elif not self._state.view.is_reader(digest, identity.site):
-            why = "it is an update, and the site does not aggregate it"
-        if why:
-            self._state.refusals.note(f"blob {short(digest)}", f"site {name}", why)
-            raise Refused(f"blob {short(digest)} must not go to {name}", why=why)
+        if why := self._why_refused(identity, digest, label):
+            self._state.refusals.note(f"blob {short(digest)}", f"site {identity.claims.name}", why)
+            raise Refused(f"blob {short(digest)} must not go to {identity.claims.name}", why=why)
         return label
+
+    def _why_refused(self, identity: Identity, digest: Digest, label: tuple[str, ...]) -> str:
+        view, place = self._state.view, identity.claims.jurisdiction
+        if is_within(place, label, view.groups):  # the certificate may be from before a move
+            place = view.moved.get(identity.site, place)
+        if not is_within(place, label, view.groups):
+            return f"it may be held in {', '.join(label)}, the site is in {place}"
+        return "" if view.is_reader(digest, identity.site) else "it is an update, and the site does not aggregate it"
 
     async def _note_reader(self, digest: Digest, site: SiteId, label: tuple[str, ...], relay: SiteId | None) -> None:
         await self._audit_reader(digest, site, label, relay)

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from aiohttp import web
@@ -13,7 +13,7 @@ from agent.drivers.transfer.transfer_process import STREAMS_MAX, Stream, Transfe
 from agent.foundation.errors import AtollError, Busy
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
-from agent.wire.internal.transfers import StartSending, StreamedBlob, TurnGranted
+from agent.wire.internal.transfers import BasesAsked, BasesGranted, StartSending, StreamedBlob, TurnGranted
 
 STREAMS_PER_SITE_MAX: Final = STREAMS_MAX // 4
 REVIEW_S: Final = 0.1
@@ -33,6 +33,8 @@ class StreamTerms(Struct):
     """Raises an ``AtollError`` if the site may not have the blob any more."""
     take_turn: Callable[[int], Awaitable[int]]
     """Waits until some of so many bytes may go, and returns ``TurnGranted.bytes``; raises as ``require_allowed``."""
+    grant_bases: Callable[[Sequence[bytes]], Awaitable[BasesGranted]]
+    """Decides which of the site's bases the stream may use; ``require_allowed`` then covers those too."""
 
 
 class SentStreams:
@@ -84,7 +86,10 @@ class SentStreams:
             while True:
                 async with asyncio.timeout(IDLE_S):
                     asked = await stream.receive()
-                stream.post(TurnGranted(await terms.take_turn(asked.bytes)))
+                if isinstance(asked, BasesAsked):
+                    stream.post(await terms.grant_bases(asked.bases))
+                else:
+                    stream.post(TurnGranted(await terms.take_turn(asked.bytes)))
         finally:
             reviewing.cancel()
             await stream.close()

@@ -136,6 +136,10 @@ class View:
             return None
         return tuple(joined.split(",")) if joined else ()
 
+    def graph_of(self, digest: Digest) -> Digest | None:
+        """Return the first file of a model whose second file is this blob."""
+        return next((Digest(model.graph) for model in self.known.values() if model.weights == digest), None)
+
     def is_reader(self, digest: Digest, site: SiteId) -> bool:
         """Whether ``site`` may fetch a blob that its label allows there; only sites that aggregate get updates."""
         return site in self._readers.get(digest, (site,))

@@ -160,6 +160,8 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
                 is_unplaced=loadable.is_unplaced,
                 may_call=_callable_models(site, version) if version.is_publishers_code else (),
                 former_key=loadable.former_key if number == loadable.version else b"",
+                graph=version.manifest if version.weights else b"",
+                weights=version.weights,
             )
         )
     return tuple(found)

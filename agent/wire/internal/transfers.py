@@ -8,7 +8,7 @@ from typing import Annotated
 
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import ID_BYTES
-from agent.wire.blob_stream import RUN_CHUNKS_MAX
+from agent.wire.blob_stream import OFFER_BYTES_MAX, RUN_CHUNKS_MAX
 from agent.wire.membership_records import Identifier
 from agent.wire.messagepack_codec import AtMost, Tagged
 
@@ -47,8 +47,8 @@ class StartReceiving(Struct):
     identity_dir: str
     peer: Identifier
     blob: StreamedBlob
-    is_coded: bool
-    """False: offer nothing, so that all chunks come as they are."""
+    offer: Annotated[bytes, AtMost(OFFER_BYTES_MAX)]
+    """Empty: all chunks come as they are."""
 
 
 class FetchRun(Struct):
@@ -65,6 +65,15 @@ class TurnGranted(Struct):
     """How many may be sent; 0: there is no upload limit."""
 
 
+class BasesGranted(Struct):
+    """The answer to ``BasesAsked``."""
+
+    bases: tuple[Identifier, ...]
+    """Those that are here, and that the receiver may fetch."""
+    graph: bytes
+    """The first file of a model whose second file is the stream's blob; empty if there is none."""
+
+
 # --- transfer process -> parent ------------------------------------------------------------------
 class TransfersReady(Struct):
     """The process has started."""
@@ -77,6 +86,12 @@ class TurnAsked(Struct):
     """The stream has so many bytes to send."""
 
     bytes: int
+
+
+class BasesAsked(Struct):
+    """The stream is about to code chunks, and its receiver has offered these bases."""
+
+    bases: tuple[Identifier, ...]
 
 
 class Received(Struct):
@@ -97,5 +112,5 @@ class StreamFailed(Struct):
     reason: str
 
 
-TO_TRANSFERS = Tagged({1: StartSending, 2: StartReceiving, 3: FetchRun, 4: TurnGranted})
-FROM_TRANSFERS = Tagged({1: TransfersReady, 2: TurnAsked, 3: Received, 4: StreamFailed})
+TO_TRANSFERS = Tagged({1: StartSending, 2: StartReceiving, 3: FetchRun, 4: TurnGranted, 5: BasesGranted})
+FROM_TRANSFERS = Tagged({1: TransfersReady, 2: TurnAsked, 3: Received, 4: StreamFailed, 5: BasesAsked})

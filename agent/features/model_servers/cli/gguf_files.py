@@ -12,7 +12,8 @@ from pathlib import Path
 from agent.cli.models.model_files import ModelFile
 from agent.cli.shared.output import abridged, clean, size
 from agent.cli.shared.text_files import unreadable
-from agent.features.model_servers.drivers.gguf_header import MAGIC, GgufHeader, read_header
+from agent.drivers.model_files.gguf_table import MAGIC
+from agent.features.model_servers.drivers.gguf_header import GgufHeader, read_header
 from agent.foundation.errors import Malformed, UsageError
 from agent.wire.limits import BLOB_BYTES_MAX, MODEL_FILES_MAX
 

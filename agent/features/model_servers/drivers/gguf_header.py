@@ -1,27 +1,21 @@
-"""Reads what a GGUF file says about itself, without its weights and without the package ``gguf``, which sites lack.
+"""Reads what a GGUF file says about itself, without its weights.
 
 Source: ggml ``docs/gguf.md``; llama.cpp ``src/llama-model-loader.cpp`` for parts, and ``include/llama.h`` for pooling.
 """
 
 import mmap
 import os
-import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from agent.drivers.model_files.gguf_table import MAGIC, read_table
 from agent.foundation.errors import Malformed
 from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK
 
-MAGIC: Final = b"GGUF"
 HEADER_BYTES_MAX: Final = 128 << 20
 """The largest vocabularies take 15 MiB."""
-LIST_MAX: Final = 1024
-"""Longer lists are vocabularies, which are skipped; shorter ones have a number for each layer."""
 
-_NUMBERS: Final = dict(zip((0, 1, 2, 3, 4, 5, 6, 7, 10, 11, 12), "BbHhIif?Qqd", strict=True))
-_TEXT, _LIST = 8, 9
-_VERSIONS: Final = (2, 3)
 _POOLING_LAST, _POOLING_RANK = 3, 4
 _CACHED_NUMBER_BYTES: Final = 2
 
@@ -107,57 +101,8 @@ def read_header(descriptor: int) -> GgufHeader:
     if size < len(MAGIC):
         raise Malformed("it is not a GGUF file")
     with mmap.mmap(descriptor, min(size, HEADER_BYTES_MAX), access=mmap.ACCESS_READ) as content:
-        if content[: len(MAGIC)] != MAGIC:
-            raise Malformed("it is not a GGUF file")
-        try:
-            header, last_tensor_at = _Reader(content).header()
-        except (struct.error, KeyError, OverflowError):
-            raise Malformed("its header is cut off or damaged") from None
+        table = read_table(content)
+    last_tensor_at = table.end + max((tensor.offset for tensor in table.tensors), default=0)
     if last_tensor_at > size:
         raise Malformed(f"it is cut off: it has {size:,} bytes, and needs more than {last_tensor_at:,}")
-    return header
-
-
-class _Reader:
-    """Every step reads at least one byte, and fails at the end of the content."""
-
-    def __init__(self, content: mmap.mmap) -> None:
-        self._content, self._at = content, len(MAGIC)
-
-    def header(self) -> tuple[GgufHeader, int]:
-        """Return the header, and the earliest position at which the data of the last tensor can begin."""
-        version, tensors, keys = self._take("IQQ")
-        if version not in _VERSIONS:
-            raise Malformed(f"it has version {version} of the format, and not 2 or 3")
-        values = {self._text(): self._value(*self._take("I")) for _ in range(keys)}
-        names, last = [], 0
-        for _ in range(tensors):
-            names.append(self._text())
-            (dimensions,) = self._take("I")
-            self._at += 8 * dimensions
-            last = max(last, self._take("IQ")[1])
-        return GgufHeader(values, tuple(names)), self._at + last
-
-    def _take(self, form: str) -> tuple[Any, ...]:
-        found = struct.unpack_from(f"<{form}", self._content, self._at)
-        self._at += struct.calcsize(f"<{form}")
-        return found
-
-    def _text(self) -> str:
-        (length,) = self._take("Q")
-        self._at += length
-        return self._content[self._at - length : self._at].decode("utf-8", "replace")
-
-    def _value(self, kind: int) -> Any:
-        if kind != _LIST:
-            return self._text() if kind == _TEXT else self._take(_NUMBERS[kind])[0]
-        kind, count = self._take("IQ")
-        if kind == _TEXT:
-            for _ in range(count):
-                (length,) = self._take("Q")
-                self._at += length
-        elif count <= LIST_MAX:
-            return self._take(f"{count}{_NUMBERS[kind]}")
-        else:
-            self._at += count * struct.calcsize(_NUMBERS[kind])
-        return None
+    return GgufHeader(table.values, tuple(tensor.name for tensor in table.tensors))

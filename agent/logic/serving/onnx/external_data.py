@@ -15,12 +15,12 @@ SparseTensorProto, FunctionProto, TrainingInfoProto); Protocol Buffers "Encoding
 
 import mmap
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.frozen_struct import Struct
-from agent.logic.serving.onnx.protobuf_wire_format import DecodeError, Kind, fields
+from agent.logic.serving.onnx.protobuf_wire_format import Content, DecodeError, Kind, fields
 
 DEPTH_MAX = 100
 """Nesting limit, as in protobuf's own parsers."""
@@ -37,6 +37,8 @@ _LEADS_TO: Final[Mapping[str, Mapping[int, str]]] = {
 }
 _GRAPH, _NAME, _RAW_DATA, _EXTERNAL_DATA, _DATA_LOCATION = 7, 8, 9, 13, 14
 """Field numbers: the first of ModelProto, the others of TensorProto."""
+_DATA_TYPE, _FLOAT_DATA, _DOUBLE_DATA = 2, 4, 10
+"""Further fields of TensorProto."""
 _EXTERNAL: Final = 1
 """``TensorProto.DataLocation.EXTERNAL``."""
 _DEPTH_OF_INITIALIZER: Final = 2
@@ -79,23 +81,30 @@ def _find(view: memoryview) -> WeightsFile | None:
     if _GRAPH not in {number for number, _, _, _ in fields(view, 0, len(view))}:
         raise DecodeError("it holds no graph")
     found: WeightsFile | None = None
+    for start, end, depth in _tensor_messages(view):
+        one = _external(view, start, end, is_initializer=depth == _DEPTH_OF_INITIALIZER)
+        if one is not None and found is not None:
+            if one.name != found.name:
+                names = " and ".join(sorted(f"{name.name!r:.80}" for name in (one, found)))
+                raise Refused(
+                    f"the model has its weights in several files, such as {names}",
+                    why="a model has at most two files: the graph and its weights",
+                    mend=_ONE_FILE,
+                )
+            one = WeightsFile(one.name, max(one.bytes_min, found.bytes_min))
+        found = one or found
+    return found
+
+
+def _tensor_messages(view: Content) -> Iterator[tuple[int, int, int]]:
+    """Yield start, end and depth of each ``TensorProto`` of a model."""
     waiting = [("model", 0, len(view), 0)]
     while waiting:
         kind, start, end, depth = waiting.pop()
         if depth > DEPTH_MAX:
             raise DecodeError(f"its messages are nested more than {DEPTH_MAX} deep")
         if kind == "tensor":
-            one = _external(view, start, end, is_initializer=depth == _DEPTH_OF_INITIALIZER)
-            if one is not None and found is not None:
-                if one.name != found.name:
-                    names = " and ".join(sorted(f"{name.name!r:.80}" for name in (one, found)))
-                    raise Refused(
-                        f"the model has its weights in several files, such as {names}",
-                        why="a model has at most two files: the graph and its weights",
-                        mend=_ONE_FILE,
-                    )
-                one = WeightsFile(one.name, max(one.bytes_min, found.bytes_min))
-            found = one or found
+            yield start, end, depth
             continue
         leads_to = _LEADS_TO[kind]
         for number, form, begin, stop in fields(view, start, end):
@@ -104,7 +113,6 @@ def _find(view: memoryview) -> WeightsFile | None:
                 if form is Kind.NUMBER:
                     raise DecodeError("a message is a number")
                 waiting.append((inner, begin, stop, depth + 1))
-    return found
 
 
 def _external(view: memoryview, start: int, end: int, *, is_initializer: bool) -> WeightsFile | None:
@@ -142,7 +150,7 @@ def _external(view: memoryview, start: int, end: int, *, is_initializer: bool) -
     )
 
 
-def _entry(view: memoryview, start: int, end: int) -> tuple[str, str]:
+def _entry(view: Content, start: int, end: int) -> tuple[str, str]:
     """Return key and value of a ``StringStringEntryProto``."""
     found = {
         number: _text(view, begin, stop) for number, form, begin, stop in fields(view, start, end) if form is Kind.BYTES
@@ -150,5 +158,42 @@ def _entry(view: memoryview, start: int, end: int) -> tuple[str, str]:
     return found.get(1, ""), found.get(2, "")
 
 
-def _text(view: memoryview, start: int, end: int) -> str:
+def _text(view: Content, start: int, end: int) -> str:
     return bytes(view[start : min(end, start + _TEXT_BYTES_MAX)]).decode("utf-8", "replace")
+
+
+class TensorData(Struct):
+    """Where the numbers of a tensor are."""
+
+    name: str
+    data_type: int
+    """A ``TensorProto.DataType``."""
+    is_external: bool
+    start: int
+    """In the external data file, or else in the model's own."""
+    length: int | None
+    """None: the model does not say, which it need not for external data."""
+
+
+def tensor_data(content: Content) -> Iterator[TensorData]:
+    """Yield the tensors of a model whose numbers are in one piece, without reading those. Nothing is checked.
+
+    Raises:
+        DecodeError: not an ONNX file.
+    """
+    for start, end, _ in _tensor_messages(content):
+        name, data_type, own, given = "", 0, None, dict[str, str]()
+        for number, form, begin, stop in fields(content, start, end):
+            if form is not Kind.BYTES:
+                data_type = stop if number == _DATA_TYPE else data_type
+            elif number == _NAME:
+                name = _text(content, begin, stop)
+            elif number in (_RAW_DATA, _FLOAT_DATA, _DOUBLE_DATA):
+                own = range(begin, stop)
+            elif number == _EXTERNAL_DATA:
+                given.update([_entry(content, begin, stop)])
+        offset, length = given.get("offset", "0"), given.get("length", "")
+        if own is not None:
+            yield TensorData(name, data_type, False, own.start, len(own))
+        elif given and _NUMBER.fullmatch(offset):
+            yield TensorData(name, data_type, True, int(offset), int(length) if _NUMBER.fullmatch(length) else None)

@@ -7,11 +7,25 @@ Source: Protocol Buffers, "Encoding".
 
 from collections.abc import Iterator
 from enum import Enum, auto
+from typing import Protocol, overload
 
 VARINT_BYTES_MAX = 10
 
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 _FIXED_BYTES = {_FIXED64: 8, _FIXED32: 4}
+
+
+class Content(Protocol):
+    """Bytes in memory, or a file that is read on demand."""
+
+    def __len__(self) -> int:
+        """Number of bytes."""
+        ...
+
+    @overload
+    def __getitem__(self, at: int, /) -> int: ...
+    @overload
+    def __getitem__(self, at: slice, /) -> bytes | memoryview: ...
 
 
 class Kind(Enum):
@@ -28,7 +42,7 @@ class DecodeError(ValueError):
     """The bytes are not a protobuf message; the text says why."""
 
 
-def fields(view: memoryview, at: int, end: int) -> Iterator[tuple[int, Kind, int, int]]:
+def fields(view: Content, at: int, end: int) -> Iterator[tuple[int, Kind, int, int]]:
     """Yield number, kind, start and end of each field; for a number ``(0, value)`` instead of start and end.
 
     Raises:
@@ -92,7 +106,7 @@ def _encoded(value: int) -> bytes:
     return bytes([*groups, value])
 
 
-def varint(view: memoryview, at: int, end: int) -> tuple[int, int]:
+def varint(view: Content, at: int, end: int) -> tuple[int, int]:
     """Read a varint; return it and the position after it.
 
     Raises:
