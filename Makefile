@@ -24,7 +24,7 @@ $(READY): pyproject.toml constraints.txt packaging/setup.sh
 $(READY_FOR_TEST): pyproject.toml constraints.txt packaging/setup.sh
 	packaging/setup.sh --test
 
-install: ## the agent alone, into .venv; EXTRAS=train,video adds extras
+install: ## the agent and its converter for language models, into .venv; EXTRAS=train,video adds extras
 	$(if $(filter command line,$(origin EXTRA)),$(error the variable is called EXTRAS))
 	@packaging/setup.sh --extras="$(EXTRAS)"
 

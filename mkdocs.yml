@@ -32,6 +32,8 @@ nav:
       - Overview: index.md
       - start/index.md
       - start/serve.md
+      - start/grow.md
+      - start/two-sites.md
       - operate/index.md
       - train/index.md
       - Examples:

@@ -4,7 +4,7 @@
 #
 # Usage: packaging/setup.sh [--extras=NAMES | --demo | --test | --streams | --system] [--no-system-packages]
 #   without a choice          the agent and all Python packages for development and tests
-#   --extras=NAMES            the agent and these extras of pyproject.toml, such as train,video; none if empty
+#   --extras=NAMES            the agent and these extras of pyproject.toml, such as train,video, and always llama
 #   --demo                    the agent and what `atoll demo` uses
 #   --test                    the agent and what `make test` uses
 #   --streams                 the agent, and the broker and the video of the tutorial on streams
@@ -195,7 +195,8 @@ install_extras() { # their names, with commas or spaces between them
   requirements=$(requirements_of_extras "${names[@]}")
   say "setup: installing the agent${names:+ with ${names[*]}}"
   if grep -qE '^(torch|opacus)\b' <<<"$requirements"; then install_torch_for_cpu "$requirements"; fi
-  pip_install --editable ".${names:+[${names[*]}]}"
+  names+=(llama) # it is small, and `atoll serve hf:OWNER/NAME` needs it for most language models
+  pip_install --editable ".[${names[*]}]"
   say "setup: ready; to get the command atoll, run: . $PWD/$VENV/bin/activate"
 }
 

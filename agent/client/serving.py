@@ -25,7 +25,7 @@ class LocalClient(Client):
     """
 
     def __init__(self, served: "ServedModel", *, quiet: bool) -> None:
-        super().__init__(served.config, quiet=quiet)
+        super().__init__(served.config, token=served.access.token or None, quiet=quiet)
         self._served = served
         self.model = served.name
         self.url = served.url

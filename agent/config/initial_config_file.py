@@ -1,7 +1,7 @@
 """The file that ``atoll init`` and ``atoll join`` write: ``example.toml`` with the given keys set.
 
 ``example.toml`` has every key with its meaning and its default, or an example where it has none.
-``agent.config.example`` generates it.
+``agent.config.example`` generates it. A site that comes from ``atoll serve`` gets a short file instead.
 """
 
 import re
@@ -13,11 +13,16 @@ from agent.config.read import parse
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import UsageError
 from agent.foundation.toml_reading import keys_of
-from agent.foundation.toml_writing import toml_value
+from agent.foundation.toml_writing import render_sections, toml_value
 
 _EXAMPLE = Path(__file__).with_name("example.toml")
 _SECTION = re.compile(r"#?\[(.+)\]")
 _KEY = re.compile(r"#(\w+) = .*")
+_POINTER = """\
+# The settings of this site that differ from the defaults. `atoll reload` applies changes.
+# docs/configuration.md lists all settings. The packages have it in /usr/share/doc/atoll, and `atoll ui` under Manual.
+
+"""
 
 
 def render(values: Mapping[str, object] | None = None) -> str:
@@ -46,6 +51,26 @@ def render(values: Mapping[str, object] | None = None) -> str:
     text = "\n".join(lines) + "\n"
     parse(text, "the new configuration")
     return text
+
+
+def render_differences(sections: Mapping[str, Mapping[str, object]]) -> str:
+    """Return a short file with those of the settings that differ from the defaults.
+
+    Raises:
+        ConfigError: a key does not exist, or does not take its value.
+    """
+    defaults = SiteSettings()
+    parse(render_sections(sections), "the new configuration")
+    differing = {
+        name: {key: value for key, value in section.items() if not _is_default(defaults, name, key, value)}
+        for name, section in sections.items()
+    }
+    return _POINTER + render_sections({name: section for name, section in differing.items() if section})
+
+
+def _is_default(defaults: SiteSettings, section: str, key: str, value: object) -> bool:
+    default = getattr(getattr(defaults, section, None), key, None)
+    return isinstance(default, bool | int | float | str | Path) and toml_value(default) == toml_value(value)
 
 
 def _read_example() -> str:

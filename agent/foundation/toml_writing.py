@@ -1,9 +1,23 @@
 """Writes values as TOML, which the standard library only reads."""
 
 import json
+import re
+from collections.abc import Mapping
 from pathlib import Path
 
 from agent.foundation.errors import UsageError
+
+
+def render_sections(sections: Mapping[str, Mapping[str, object]]) -> str:
+    """Return a file with these tables; tables within them are written inline."""
+    return "\n".join(
+        f"[{name}]\n" + "".join(f"{_key(key)} = {toml_value(value)}\n" for key, value in section.items())
+        for name, section in sections.items()
+    )
+
+
+def _key(name: str) -> str:
+    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else toml_value(name)
 
 
 def toml_value(value: object) -> str:

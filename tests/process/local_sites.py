@@ -31,9 +31,10 @@ class Serving:
         self.told = json.loads("".join(lines))
         assert "url" in self.told, self.errors + str(self.told)
 
-    def ask(self) -> str:
+    def ask(self, sender: "User | None" = None) -> str:
         """Run the printed command in a shell."""
-        return self.user.shell(f"{self.told['request']} --silent --show-error --fail-with-body --noproxy '*'")
+        request = self.told["request"] if "request" in self.told else self.told["models"][0]["request"]
+        return (sender or self.user).shell(f"{request} --silent --show-error --fail-with-body --noproxy '*'")
 
     def stop(self, number=signal.SIGTERM) -> int:
         self.process.send_signal(number)
@@ -41,8 +42,8 @@ class Serving:
 
 
 class User:
-    def __init__(self, home: Path, *, has_own_address: bool = True):
-        self.home = home
+    def __init__(self, home: Path, *, has_own_address: bool = True, within: tuple[str, ...] = ()):
+        self.home, self.within = home, within
         self.folder = home / ".local/state/atoll/local"
         self.environment = {**os.environ, "HOME": str(home), "PYTHONPATH": str(ROOT)}
         for name in ("XDG_STATE_HOME", "XDG_CONFIG_HOME"):
@@ -60,15 +61,20 @@ class User:
 
     def start(self, *command: object, **options) -> subprocess.Popen:
         process = subprocess.Popen(
-            [*map(str, command)], cwd=self.home, env=self.environment, text=True, stdout=subprocess.PIPE, **options
+            [*self.within, *map(str, command)],
+            cwd=self.home,
+            env=self.environment,
+            text=True,
+            stdout=subprocess.PIPE,
+            **options,
         )
         self.started.append(process)
         return process
 
-    def serve(self, model: object, *options: object) -> Serving:
+    def serve(self, *words: object) -> Serving:
         errors = self.home / f"errors-{len(self.started)}"
         with errors.open("w") as file:
-            return Serving(self, self.start(*ATOLL, "serve", model, "--json", *options, stderr=file), errors)
+            return Serving(self, self.start(*ATOLL, "serve", *words, "--json", stderr=file), errors)
 
     def run(self, *command: object) -> subprocess.CompletedProcess:
         process = self.start(*command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE)
@@ -92,7 +98,8 @@ class User:
         keepers = [
             process
             for process in psutil.process_iter(["cmdline"])
-            if {"agent.cli.serve.agent_supervisor", str(self.folder)} <= {*(process.info["cmdline"] or ())}
+            if "agent.cli.serve.agent_supervisor" in (words := process.info["cmdline"] or ())
+            and any(word.startswith(str(self.folder.parent)) for word in words)
         ]
         return [process for keeper in keepers for process in (keeper, *keeper.children(recursive=True))]
 

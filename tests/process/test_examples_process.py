@@ -33,7 +33,7 @@ from tests.unit.workers.small_decoder import language_folder
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 EXAMPLES = examples()
-FIRST_PAGE = "docs/start/index.md"
+FIRST_PAGE = "docs/start/two-sites.md"
 STREAMS_PAGE = "docs/streams/index.md"
 """Needs a broker: ``streams/test_streams_tutorial_process.py`` types it."""
 FOR_CONTRIBUTORS = "docs/contribute.md"

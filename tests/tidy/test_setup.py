@@ -65,7 +65,7 @@ def test_the_demo_gets_little_and_the_tests_get_the_rest_afterwards(checkout: Pa
 
 
 @pytest.mark.parametrize(
-    ("extras", "wanted"), [("", "."), ("video", ".[video]"), ("audio,, images", ".[audio,images]")]
+    ("extras", "wanted"), [("", ".[llama]"), ("video", ".[video,llama]"), ("audio,, images", ".[audio,images,llama]")]
 )
 def test_an_installation_for_serving_gets_only_its_extras(checkout, extras, wanted):
     assert installs(checkout, f"--extras={extras}") == f"python -m pip install --quiet --editable {wanted}"

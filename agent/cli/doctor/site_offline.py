@@ -169,7 +169,7 @@ def _root_key(settings: SiteSettings) -> Finding:
     if not path.exists():
         return fine("not on this machine")
     if keystore.has_stored_passphrase(settings.identity_dir):
-        return fine(f"{path} has its passphrase beside it, so this site admits no others until `atoll init --from`")
+        return fine(f"{path} has its passphrase beside it, so this site admits no others until `atoll site add`")
     return fine(
         f"{path} is on this machine (encrypted)",
         "move it to offline media: whoever has it and its passphrase owns the cluster",

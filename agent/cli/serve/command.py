@@ -1,7 +1,7 @@
 """``atoll serve``: one command from a model's file to an answer."""
 
 import argparse
-import shlex
+import math
 import signal
 import sys
 from contextlib import redirect_stdout, suppress
@@ -10,17 +10,20 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from agent.cli.models.model_source import default_name, resolve_source
-from agent.cli.serve.start import start_serving
-from agent.cli.shared.config_lookup import is_default_site
-from agent.cli.shared.output import clean, print_json
-from agent.foundation.errors import NotFound, UsageError
+from agent.cli.serve.extra_installation import with_missing_packages
+from agent.cli.serve.start import require_platform, start_serving
+from agent.cli.shared.output import print_json
+from agent.cli.shared.standard_streams import report
+from agent.drivers.system.python_command import module_command
+from agent.foundation.errors import UsageError
 
 if TYPE_CHECKING:
     from agent.cli.serve.served_model import ServedModel
 
+WRONG_USAGE = 2
 _NOT_FOR_THE_PUSH = {
     *("config", "socket", "context", "json", "arguments", "verb", "run"),  # of every command
-    *("file", "name", "port", "refresh", "timeout"),
+    *("file", "name", "host", "port", "refresh", "timeout", "chat", "join", "yes"),
 }
 """Listed this way round, because a second start does not import the formats, which declare the push's options."""
 
@@ -31,21 +34,51 @@ def serve(args: argparse.Namespace) -> int:
         raise UsageError(
             "`atoll serve` always uses your local site", mend="publish a model at another site with `atoll model push`"
         )
+    if mistake := _find_mistake(args):
+        report(mistake, as_json=args.json)
+        return WRONG_USAGE
+    for number in (signal.SIGTERM, signal.SIGINT):  # a script starts its background jobs with SIGINT ignored
+        signal.signal(number, signal.default_int_handler)
+    if args.join is not None:
+        require_platform()
+        from agent.cli.serve.joined_site import serve_joined  # noqa: PLC0415 - it imports only on Linux
+
+        return serve_joined(args)
     if args.upstream is None:
         args.file = resolve_source(args.file)
     name = args.name or default_name(args.file, is_upstream=args.upstream is not None)
-    options = select_push_options(args)
-    for number in (signal.SIGTERM, signal.SIGINT):  # a script starts its background jobs with SIGINT ignored
-        signal.signal(number, signal.default_int_handler)
     push = partial(_push, args.file, name)
-    served = start_serving(args.file, name, options, push, port=args.port, refresh=args.refresh, timeout_s=args.timeout)
+    choices = {"host": args.host, "port": args.port, "refresh": args.refresh, "timeout_s": args.timeout}
+    start = partial(start_serving, args.file, name, select_push_options(args), push, **choices)
+    served = with_missing_packages(start, has_consent=args.yes)
     try:
         with suppress(KeyboardInterrupt):
             _announce(args, served)
+            if args.chat and served.example.is_chat:
+                return _chat(served)
             served.wait()
     finally:
         served.stop()
     return 0
+
+
+def _find_mistake(args: argparse.Namespace) -> UsageError | None:
+    """Return what is wrong with options that the parser has checked only one by one."""
+    if args.join is None and args.file is None:
+        return UsageError(
+            "the following arguments are required: FILE",
+            mend="name a model, such as hf:HuggingFaceTB/SmolLM2-135M-Instruct, or give --join TOKEN",
+        )
+    of_model = (args.file, args.name, args.chat, args.refresh, *select_push_options(args).values())
+    if args.join is not None and any(of_model):
+        return UsageError(
+            "--join takes no model, and none of a model's options",
+            why="the site serves the models of its cluster",
+            mend="serve the model at the cluster's first site",
+        )
+    if args.chat and args.json:
+        return UsageError("a chat is not printed as JSON", mend="leave out --chat or --json")
+    return None
 
 
 def select_push_options(args: argparse.Namespace) -> dict[str, Any]:
@@ -64,33 +97,40 @@ def _push(file: Path, name: str, config: Path, options: dict[str, Any]) -> None:
 
 
 def _announce(args: argparse.Namespace, served: "ServedModel") -> None:
-    example, link = served.example, None
-    with suppress(NotFound):  # a program without the web UI
-        link = served.page_link()
+    from agent.cli.serve import announcement  # noqa: PLC0415 - it imports only on Linux
+
+    example, folder = served.example, served.site.folder
     if args.json:
         print_json(
             {
                 "name": served.name,
                 "version": served.version,
                 "url": served.url,
+                "token": served.access.token or None,
                 "request": example.command,
                 "request_problem": example.problem,
-                "ui": link,
+                "ui": announcement.find_page_link(served.site),
                 "config": str(served.config),
                 "is_reused": served.is_reused,
             }
         )
     else:
-        option = "" if is_default_site(served.config) else f" --config {shlex.quote(str(served.config))}"
         print(f"{served.name} is ready at {served.url}")
         if served.is_reused and str(args.file).startswith("hf:"):
             print("It is the copy of an earlier start; --refresh looks for a newer one.")
-        print(f"\n  {example.command}\n")
-        if example.problem:
-            print(f"Put in your own values. With these made-up ones, the response is: {clean(example.problem)}\n")
-        if link:
-            print(f"web UI     {link}")
-            print(f"           the link works once; `atoll ui{option}` prints another")
-        print(f"commands   such as `atoll status{option}` work in another terminal")
-        print("Ctrl-C stops it.")
+        announcement.print_example(folder, served.access, served.name, example)
+        announcement.print_site(served.site, served.access, can_add_sites=True)
+        if args.chat and not example.is_chat:
+            print(f"atoll: there is no chat, because {served.name} is no chat model", file=sys.stderr)
+        print("It stops when the chat ends.\n" if args.chat and example.is_chat else "Ctrl-C stops it.")
     sys.stdout.flush()
+
+
+def _chat(served: "ServedModel") -> int:
+    """Run ``atoll chat`` at this terminal, and return its exit code."""
+    from agent.cli.serve.announcement import chat_arguments  # noqa: PLC0415 - it imports only on Linux
+    from agent.drivers.system.short_process import run_process  # noqa: PLC0415 - only for a chat
+
+    signal.signal(signal.SIGINT, lambda *_: None)  # in a chat, Ctrl-C stops only the response
+    command = module_command("agent", *chat_arguments(served.site.folder, served.access, served.name))
+    return int(bool(run_process(command, math.inf, stdin=None, stdout=None, stderr=None).failure))

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from agent.cli.serve.local_site import POLL_S, LocalSite
 from agent.cli.shared.catalog_document_submission import find_body, submit_bodies
+from agent.cli.shared.output import clean
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.state_files import read_state_file, replace_file, require_type
@@ -19,7 +20,7 @@ from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 PUSHES_KEPT = 4
 """For each name: enough to compare a few precisions. Older versions are retired, so that the site frees their disk."""
 FILES_WAIT_S = 10.0
-"""A version that has not begun to load by then lacks its files or its program, and no other site can help."""
+"""A version that has not begun to load by then lacks its files or its program."""
 
 Pushes = dict[str, list[str]]
 """The version and its digest for each fingerprint, the latest last."""
@@ -87,7 +88,13 @@ def deploy_again(site: LocalSite, name: str, fingerprint: str, timeout_s: float)
     if find_body(site.admin, Deployment, "deployment", name) != wanted:
         now_ms = NextStamp.read(site.admin.get("/1/stamp")).wall_ms
         _submit(site, [replace(version, expected_tensors=b"", tensors_confirmed_ms=now_ms), wanted])
-    return _becomes_ready(site, name, number, timeout_s)
+    return not _why_not_ready(site, name, number, timeout_s)
+
+
+def require_ready(site: LocalSite, name: str, number: str, timeout_s: float) -> None:
+    """Wait until this site serves the version, whatever the other sites do; raises ``AtollError`` if it does not."""
+    if why := _why_not_ready(site, name, number, timeout_s):
+        raise AtollError(f"{name}:{number} is not served here", why=clean(why), mend=f"see {site.folder.log}")
 
 
 def remember_deployed(site: LocalSite, name: str, fingerprint: str) -> str:
@@ -115,16 +122,17 @@ def _deployed_version(site: LocalSite, name: str) -> ModelVersion | None:
     return find_body(site.admin, ModelVersion, "model", f"{name}:{deployment.version}")
 
 
-def _becomes_ready(site: LocalSite, name: str, number: str, timeout_s: float) -> bool:
-    site.wait_until_ready()
+def _why_not_ready(site: LocalSite, name: str, number: str, timeout_s: float) -> str:
+    own = site.wait_until_ready().name
     began_at = monotonic_s()
     while (waited_s := monotonic_s() - began_at) < timeout_s:
         rows = ModelList.read(site.admin.get("/1/models", model=name)).models
-        states = [place.state for row in rows if row.version == number for place in row.sites]
-        if "ready" in states:
-            return True
-        if "loading" not in states and ("refused" in states or waited_s > FILES_WAIT_S):
-            return False
+        here = [place for row in rows if row.version == number for place in row.sites if place.name == own]
+        state, reason = (here[0].state, here[0].reason) if here else ("", "")
+        if state == "ready":
+            return ""
+        if state == "refused" or (state != "loading" and waited_s > FILES_WAIT_S):
+            return reason or "the site has not begun to load it"
         time.sleep(POLL_S + waited_s / 50)  # a long load needs the processor more than the questions do
     raise AtollError(f"{name}:{number} is not ready after {timeout_s:g} s", mend="give a longer --timeout")
 

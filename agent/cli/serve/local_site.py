@@ -15,11 +15,12 @@ import os
 import subprocess
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
-from agent.cli.serve.site_settings import ADMIN_SOCKET, read_config, write_config
+from agent.cli.serve.site_settings import ADMIN_SOCKET, LOOPBACK, HttpAddress, read_config, write_config
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.local_site_folder import LOCAL, LocalSiteFolder
 from agent.drivers.system.clock import monotonic_s, wall
@@ -39,12 +40,16 @@ LOG_LINES_SHOWN = 8
 class LocalSite:
     """One user's hold on the site, for one model."""
 
-    def __init__(self, folder: LocalSiteFolder, model: str, port: int | None) -> None:
+    def __init__(
+        self, folder: LocalSiteFolder, model: str, address: HttpAddress, admit: Callable[[], None] | None = None
+    ) -> None:
         """Start the site unless it runs. It may not be ready yet.
+
+        ``admit`` gets the site its keys before a start. Without it, a new site founds a cluster of its own.
 
         Raises:
             ConfigError: the folder cannot be used, or the user's settings are wrong.
-            UsageError: the site cannot have this port.
+            UsageError: the site cannot have this address.
         """
         self.folder = folder
         self.model = model
@@ -59,16 +64,14 @@ class LocalSite:
                 self.is_model_in_use = is_locked(folder.models / f"{model}.lock")
                 """Whether another user served a model of this name when this one came."""
                 locks.enter_context(FileLock(folder.models / f"{model}.lock", is_shared=True))
-                if not (folder.state / StateFolder.IDENTITY).exists():
-                    _found_cluster(folder)
                 if not self.is_running():
-                    _start_keeper(folder, port)
+                    if admit is not None:
+                        admit()
+                    elif not (folder.state / StateFolder.IDENTITY).exists():
+                        _found_cluster(folder)
+                    _start_keeper(folder, address)
                 settings = read_config(folder)
-                if port not in (None, settings["listen"]["http_port"]):
-                    raise UsageError(
-                        f"the local site runs already, at port {settings['listen']['http_port']}",
-                        mend="leave out --port, or stop the other `atoll serve` first",
-                    )
+                _check_address(address, settings["listen"])
                 self._locks = locks.pop_all()
         except OSError as error:
             raise ConfigError(
@@ -133,6 +136,16 @@ class LocalSite:
         return AtollError(what, why="\n".join(lines), mend=f"see {self.folder.log}")
 
 
+def _check_address(wanted: HttpAddress, listen: Mapping[str, Any]) -> None:
+    host, port = listen.get("http_host", LOOPBACK), listen["http_port"]
+    for option, given, present in (("host", wanted.host, host), ("port", wanted.port, port)):
+        if given not in (None, present):
+            raise UsageError(
+                f"the local site runs already, at {option} {present}",
+                mend=f"leave out --{option}, or stop the other `atoll serve` first",
+            )
+
+
 def _found_cluster(folder: LocalSiteFolder) -> None:
     from agent.drivers.system.keystore import found_cluster  # noqa: PLC0415 - only the first start needs it
 
@@ -143,8 +156,8 @@ def _found_cluster(folder: LocalSiteFolder) -> None:
     )
 
 
-def _start_keeper(folder: LocalSiteFolder, port: int | None) -> None:
-    temporary = write_config(folder, port)
+def _start_keeper(folder: LocalSiteFolder, address: HttpAddress) -> None:
+    temporary = write_config(folder, address)
     environment = without_python_settings()
     environment.pop("NOTIFY_SOCKET", None)  # it is the caller's, such as a notebook server's
     running = FileLock(folder.running_lock).descriptor

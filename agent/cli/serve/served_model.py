@@ -6,8 +6,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from agent.cli.models.gateway_request import endpoint_of
 from agent.cli.serve import deployments
+from agent.cli.serve.access import open_access, page_link
 from agent.cli.serve.example_probe import find_example
 from agent.cli.serve.fingerprint import fingerprint
 from agent.cli.serve.local_site import LocalSite
@@ -15,7 +15,6 @@ from agent.cli.serve.site_settings import add_upstream
 from agent.cli.shared.site_questions import SiteAsker
 from agent.drivers.system.file_locks import FileLock
 from agent.foundation.errors import UsageError
-from agent.wire.answers.page_links import PageLink
 from agent.wire.questions import NOTHING, RELOAD
 
 Push = Callable[[Path, dict[str, Any]], object]
@@ -40,7 +39,7 @@ class ServedModel:
         timeout_s: float,
     ) -> None:
         """Return when the model answers; ``start_serving`` explains the arguments."""
-        self._site = site
+        self.site = site
         self._site_arguments = argparse.Namespace(config=site.folder.config, socket=None, url=None, admin_key=None)
         self.is_stopped = False
         self.name = site.model
@@ -70,34 +69,39 @@ class ServedModel:
             deployments.withdraw_unused(site, *outdated)
             push_options = {**self._name_upstream(options), **PUSH_OPTIONS, "timeout": timeout_s}
         self.is_reused = is_known and deployments.deploy_again(site, self.name, source, timeout_s)
-        status = site.wait_until_ready()
+        site.wait_until_ready()
+        # Other sites may be off or slow, or wait for an approval. None of that must keep this one from serving.
+        waits_only_here = not self.is_reused and site.folder.cluster_settings.exists()
         if not self.is_reused:
+            push_options |= {"no_wait": True} if waits_only_here else {}
             push(self.config, {**push_options, "receipt": deployments.receipt_file(site, self.name)})
             if file and fingerprint(file, options) != source:  # nobody knows which content the push has read
                 source = ""
         with FileLock(site.folder.change_lock):
             self.version = deployments.remember_deployed(site, self.name, source)
-        endpoint = endpoint_of(self._site_arguments)
-        self.url = f"{'https' if status.http_certificate else 'http'}://{status.http}"
-        self.example = find_example(endpoint, self.url, self.name, self.version, site.folder.examples)
+        if waits_only_here:
+            deployments.require_ready(site, self.name, self.version, timeout_s)
+        self.access = open_access(site)
+        self.url = self.access.url
+        self.example = find_example(self.access, self.name, self.version, site.folder.examples)
 
     def page_link(self) -> str:
         """Return a new link to the web UI, which works once."""
-        return PageLink.read(self._site.admin.post("/1/page")).url
+        return page_link(self.site)
 
     def wait(self) -> None:
         """Block while the site runs; raises ``AtollError`` if it fails."""
-        self._site.wait_for_end()
+        self.site.wait_for_end()
 
     def stop(self) -> None:
         """Stop serving the model, and the site too unless somebody else uses it. It may be called again."""
         self.is_stopped = True
-        self._site.leave()
+        self.site.leave()
 
     def _name_upstream(self, options: Mapping[str, Any]) -> Mapping[str, Any]:
         """Replace a server's URL by its name in the settings."""
         if "://" not in (url := options.get("upstream") or ""):
             return options
-        name = add_upstream(self._site.folder, url)
+        name = add_upstream(self.site.folder, url)
         SiteAsker(self._site_arguments, None).ask(RELOAD, NOTHING)
         return {**options, "upstream": name}

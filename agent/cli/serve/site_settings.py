@@ -1,5 +1,6 @@
-"""The settings of the local site: loopback and free ports, with the user's own settings on top."""
+"""The settings of the local site: loopback and free ports, then those for a cluster, and the user's own on top."""
 
+import errno
 import os
 import re
 import socket
@@ -7,22 +8,23 @@ import tempfile
 import tomllib
 from collections.abc import Iterable
 from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 from urllib.parse import urlsplit
 
 from agent.cli.shared.local_site_folder import LocalSiteFolder
+from agent.cli.shared.local_site_settings import Sections, merge, read_lasting_settings, read_settings
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import ConfigError, UsageError
 from agent.foundation.state_entries import StateFolder
-from agent.foundation.toml_writing import toml_value
-
-Sections = dict[str, dict[str, Any]]
+from agent.foundation.toml_writing import render_sections, toml_value
 
 LOOPBACK = "127.0.0.1"
 HTTP_PORTS = range(8000, 8200, 10)
 """Tried in this order, so that a machine gets the same port each time. gRPC takes the one above."""
+MESH_PORTS = range(7411, 7611, 10)
+"""Likewise for a site in a cluster. The first is that of any other site, and data takes the one above."""
 SOCKET_PATH_BYTES_MAX = 107
 """Of a Unix socket (unix(7))."""
 ANY_PORT = 0
@@ -30,17 +32,25 @@ ADMIN_SOCKET = "agent.sock"
 """No other socket of a site has a longer name."""
 
 
-def write_config(folder: LocalSiteFolder, port: int | None) -> list[Path]:
+@dataclass(frozen=True, slots=True)
+class HttpAddress:
+    """Where a user wants the site to take requests; None leaves that to the settings, or to the running site."""
+
+    host: str | None = None
+    port: int | None = None
+
+
+def write_config(folder: LocalSiteFolder, address: HttpAddress) -> list[Path]:
     """Write the settings for a start, and return the temporary folders that were made for it.
 
     Raises:
         ConfigError: the user's own settings are wrong.
         UsageError: the wanted port is taken.
     """
-    own = read_own_settings(folder)
+    own = read_lasting_settings(folder)
     listen = own.get("listen", {})
-    host = listen.get("http_host", LOOPBACK)
-    port = port or listen.get("http_port")
+    host = address.host or listen.get("http_host", LOOPBACK)
+    port = address.port or listen.get("http_port")
     with ExitStack() as taken:
         http_port = _take_port(taken, host, [port] if port else [*HTTP_PORTS, ANY_PORT])
         sections: Sections = {
@@ -54,16 +64,14 @@ def write_config(folder: LocalSiteFolder, port: int | None) -> list[Path]:
             },
             "discovery": {"mdns": False},
         }
-    for name, section in own.items():
-        sections[name] = sections.get(name, {}) | section
-    sections["listen"]["http_port"] = http_port
+    sections = merge(sections, own, {"listen": {"http_host": host, "http_port": http_port}})
     sections["site"]["state_dir"] = folder.state
     runtime_dir = Path(sections["site"].setdefault("runtime_dir", folder.state / StateFolder.RUNTIME))
     temporary = []
     if len(os.fsencode(runtime_dir / ADMIN_SOCKET)) > SOCKET_PATH_BYTES_MAX:
         temporary.append(Path(tempfile.mkdtemp(prefix="atoll-", dir="/tmp")))  # TMPDIR may be long too
         sections["site"]["runtime_dir"] = temporary[0]
-    _write(folder, sections)
+    replace_config(folder, sections)
     return temporary
 
 
@@ -72,14 +80,46 @@ def read_config(folder: LocalSiteFolder) -> Sections:
     return tomllib.loads(folder.config.read_text(encoding="utf-8"))
 
 
-def read_own_settings(folder: LocalSiteFolder) -> Sections:
-    """Return the user's settings; raises ``ConfigError`` if they are wrong."""
-    if not folder.own_settings.exists():
-        return {}
-    from agent.config.read import FILE_BYTES_MAX, load  # noqa: PLC0415 - it would delay every start
+def plan_cluster_settings(folder: LocalSiteFolder, host: str = "auto") -> Sections:
+    """Return what the site needs to meet others at ``host``; it keeps the ports that it has.
 
-    load(folder.own_settings)
-    return tomllib.loads(read_text(folder.own_settings, FILE_BYTES_MAX))
+    Raises:
+        UsageError: no port is free.
+    """
+    if folder.cluster_settings.exists():
+        return read_settings(folder.cluster_settings)
+    bound = read_settings(folder.own_settings).get("listen", {}).get("mesh_host", host)
+    port = next((port for port in MESH_PORTS if _are_mesh_ports_free(bound, port)), None)
+    if port is None:
+        raise UsageError(
+            "there is no free port for other sites",
+            why=f"those from {MESH_PORTS[0]} to {MESH_PORTS[-1]} are in use",
+            mend="stop some of this machine's sites",
+        )
+    listen = {"mesh_host": host, "mesh_port": port, "data_port": port + 1}
+    return {"listen": listen, "discovery": {"mdns": host == "auto"}}
+
+
+def write_cluster_settings(folder: LocalSiteFolder, sections: Sections) -> None:
+    """Keep the settings with which the site meets others, for each later start."""
+    heading = f"# Atoll has written this file. Your settings in {folder.own_settings.name} override it.\n"
+    replace_file(folder.cluster_settings, (heading + render_sections(sections)).encode())
+
+
+def update_config(folder: LocalSiteFolder, sections: Sections) -> None:
+    """Change the settings of the running site, for its restart; the user's own stay on top."""
+    own = read_settings(folder.own_settings)
+    allowed = {
+        name: {key: own.get(name, {}).get(key, value) for key, value in section.items()}
+        for name, section in sections.items()
+    }
+    replace_config(folder, merge(read_config(folder), allowed))
+
+
+def _are_mesh_ports_free(host: str, port: int) -> bool:
+    from agent.cli.shared.port_conflicts import mesh_troubles  # noqa: PLC0415 - it would delay every start
+
+    return not mesh_troubles(host, port, port + 1)
 
 
 def add_upstream(folder: LocalSiteFolder, url: str) -> str:
@@ -106,7 +146,7 @@ def add_upstream(folder: LocalSiteFolder, url: str) -> str:
     parse(f"{own}\n{table}", str(folder.own_settings))
     replace_file(folder.own_settings, f"{own}\n{table}".encode())
     upstreams[name] = {"url": url}
-    _write(folder, running)
+    replace_config(folder, running)
     return name
 
 
@@ -118,18 +158,25 @@ def _take_port(taken: ExitStack, host: str, ports: Iterable[int]) -> int:
             listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
         except (OSError, OverflowError) as error:
             why = str(error)
+            if isinstance(error, OSError) and (error.errno == errno.EADDRNOTAVAIL or not _resolves(host)):
+                raise UsageError(
+                    f"the site cannot listen at {host}",
+                    why="this machine has no such address",
+                    mend="give one that `ip address` lists, or --host 0.0.0.0 for all of them",
+                ) from None
         else:
             return int(taken.enter_context(listener).getsockname()[1])
     raise UsageError(f"the site cannot listen at {host}", why=why, mend="choose another --port, or leave it out")
 
 
-def _write(folder: LocalSiteFolder, sections: Sections) -> None:
+def _resolves(host: str) -> bool:
+    try:
+        return bool(socket.getaddrinfo(host, None))
+    except OSError:
+        return False
+
+
+def replace_config(folder: LocalSiteFolder, sections: Sections) -> None:
+    """Write the whole settings of the running site."""
     heading = f"# `atoll serve` writes this file at each start. Put your settings into {folder.own_settings.name}.\n"
-    replace_file(folder.config, (heading + _render(sections)).encode(), is_durable=False)
-
-
-def _render(sections: Sections) -> str:
-    lines = []
-    for name, section in sections.items():
-        lines += [f"[{name}]", *(f"{toml_value(key)} = {toml_value(value)}" for key, value in section.items())]
-    return "\n".join([*lines, ""])
+    replace_file(folder.config, (heading + render_sections(sections)).encode(), is_durable=False)

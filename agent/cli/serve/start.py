@@ -16,6 +16,15 @@ if TYPE_CHECKING:
     from agent.cli.serve.served_model import Push, ServedModel
 
 
+def require_platform() -> None:
+    """Raise ``UsageError`` unless a site can run on this system."""
+    require_linux(
+        "serving a model",
+        why="it starts a site, whose sandbox only Linux has",
+        mend="use a Linux machine, WSL 2 or a container; or `atoll login` to a cluster, and push the model there",
+    )
+
+
 def start_serving(
     file: Path | None,
     name: str,
@@ -23,6 +32,7 @@ def start_serving(
     push: "Push",
     *,
     port: int | None,
+    host: str | None = None,
     refresh: bool,
     timeout_s: float,
     replaces_own: bool = False,
@@ -35,20 +45,18 @@ def start_serving(
         options: of the push.
         push: called unless an earlier start has pushed the same.
         port: for HTTP; None takes a free one.
+        host: for HTTP and gRPC; None takes that of the settings, or loopback.
         refresh: push in any case.
         timeout_s: for loading the model.
         replaces_own: the caller itself serves a model of this name. Anybody else's is never replaced.
     """
-    require_linux(
-        "serving a model",
-        why="it starts a site, whose sandbox only Linux has",
-        mend="use a Linux machine, WSL 2 or a container; or `atoll login` to a cluster, and push the model there",
-    )
+    require_platform()
     if not MODEL.fullmatch(name):
         raise UsageError(f"{name!r:.80} is not a model's name", mend="use up to 64 letters, digits and . _ -")
     from agent.cli.serve.local_site import LocalSite  # noqa: PLC0415 - it imports only on Linux
+    from agent.cli.serve.site_settings import HttpAddress  # noqa: PLC0415 - the same
 
-    site = LocalSite(own_local_site(), name, port)
+    site = LocalSite(own_local_site(), name, HttpAddress(host, port))
     try:
         from agent.cli.serve.served_model import ServedModel  # noqa: PLC0415 - it takes half a second
 

@@ -54,6 +54,15 @@ def address(text: str) -> str:
     return text
 
 
+def host(text: str) -> str:
+    """A host name or an IP address, without a port."""
+    from agent.config.field_validators import host_name  # noqa: PLC0415 - for one verb
+
+    if wrong := host_name(text):
+        raise argparse.ArgumentTypeError(f"the address {wrong}")
+    return text
+
+
 def names(text: str) -> tuple[str, ...]:
     """Names separated by commas."""
     return tuple(dict.fromkeys(name(part.strip()) for part in text.split(",")))

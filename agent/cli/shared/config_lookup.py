@@ -15,7 +15,7 @@ from agent.cli.shared.context_choice import (
     named_context,
 )
 from agent.cli.shared.help_text import list_feature_verbs
-from agent.cli.shared.local_site_folder import own_local_site
+from agent.cli.shared.local_site_folder import find_running_config
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import ConfigError, Unreachable, UsageError
 
@@ -42,8 +42,7 @@ def config_path(args: argparse.Namespace) -> Path:
     creating = (verb.name for verb in list_feature_verbs() if verb.creates_site)
     if getattr(args, "verb", "") in (*CREATE_OR_RUN_A_SITE, *creating) or has_packaged_site() or current_context():
         return DEFAULT_CONFIG
-    local = own_local_site().config
-    return local if os.path.exists(local) else DEFAULT_CONFIG  # noqa: PTH110 - Path.exists may raise
+    return find_running_config() or DEFAULT_CONFIG
 
 
 def is_default_site(config: Path) -> bool:
@@ -115,7 +114,7 @@ def admin_client(args: argparse.Namespace) -> AdminClient:
         from agent.cli.shared.login_client import LoginClient  # noqa: PLC0415 - cryptography, for logins
 
         stored = login_context(context)
-        if not named_context(args) and os.path.exists(local := own_local_site().config):  # noqa: PTH110 - as above
+        if not named_context(args) and (local := find_running_config()):
             note(f"atoll: using the login {context}; for the site of `atoll serve`, add --config {local}")
         return LoginClient(stored.invitation, stored.key)
     given: Path | None = args.socket

@@ -4,7 +4,8 @@ import os
 from pathlib import Path
 
 LOCAL = "local"
-"""Its name, region and jurisdiction, until ``atoll init --from`` gives it real ones."""
+"""Its name, region and jurisdiction, until ``atoll site add`` or ``atoll init --from`` gives it real ones."""
+JOINED = "joined"
 
 
 class LocalSiteFolder:
@@ -15,6 +16,10 @@ class LocalSiteFolder:
         self.state = path / "state"
         self.own_settings = path / "settings.toml"
         """What the user wants to differ from the defaults."""
+        self.cluster_settings = path / "cluster.toml"
+        """How the site meets the others: they remember its ports. It exists only at a site that is open to them."""
+        self.token = path / "token"
+        """The token that ``atoll serve`` prints if requests need one."""
         self.config = path / "running.toml"
         """The whole settings, with the ports that were free. It exists only while the site runs."""
         self.log = path / "agent.log"
@@ -33,3 +38,24 @@ def own_local_site() -> LocalSiteFolder:
     if not base.is_absolute():
         base = Path(os.path.expanduser("~/.local/state")).absolute()  # noqa: PTH111 - Path raises without a home
     return LocalSiteFolder(base / "atoll" / LOCAL)
+
+
+def joined_site(name: str, cluster: bytes) -> LocalSiteFolder:
+    """Return the folder of a site of ``atoll serve --join``. Each has its own, so a machine can run several."""
+    return LocalSiteFolder(own_local_site().path.with_name(JOINED) / f"{name}.{cluster.hex()[:8]}")
+
+
+def list_joined_sites(name: str = "*") -> list[LocalSiteFolder]:
+    """Return the folders of this user's sites of ``atoll serve --join``."""
+    try:
+        return [*map(LocalSiteFolder, sorted(own_local_site().path.with_name(JOINED).glob(f"{name}.????????")))]
+    except OSError:
+        return []
+
+
+def find_running_config() -> Path | None:
+    """Return the settings of the local site if it runs, or else those of the only joined site that does."""
+    if os.path.exists(local := own_local_site().config):  # noqa: PTH110 - Path.exists may raise
+        return local
+    running = [folder.config for folder in list_joined_sites() if os.path.exists(folder.config)]  # noqa: PTH110 - as above
+    return running[0] if len(running) == 1 else None

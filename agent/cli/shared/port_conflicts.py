@@ -3,9 +3,10 @@
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from agent.config.announced_addresses import plan_addresses
+from agent.config.sections.network import ListenSection
 from agent.config.settings import SiteSettings
 from agent.drivers.network.privileged_ports import NEEDED
 
@@ -49,9 +50,13 @@ def troubles(settings: SiteSettings, *, is_privileged: bool = False) -> list[str
 
     ``is_privileged``: the agent may open ports below 1024, even if this process may not.
     """
+    return _try_all(listened(settings), is_privileged=is_privileged)
+
+
+def _try_all(listeners: Iterator[ListenAddress], *, is_privileged: bool) -> list[str]:
     found = []
     with ExitStack() as stack:
-        for listener in listened(settings):
+        for listener in listeners:
             try:
                 stack.enter_context(_bound(listener))
             except PermissionError as error:
@@ -60,6 +65,13 @@ def troubles(settings: SiteSettings, *, is_privileged: bool = False) -> list[str
             except OSError as error:
                 found.append(f"{listener.purpose} {listener.host}:{listener.port}: {error.strerror or error}")
     return found
+
+
+def mesh_troubles(host: str, mesh_port: int, data_port: int) -> list[str]:
+    """As ``troubles``, only for the ports at which a site with this ``mesh_host`` meets others."""
+    listen = ListenSection(mesh_host=host, mesh_port=mesh_port, data_port=data_port)
+    sockets = listened(replace(SiteSettings(), listen=listen))
+    return _try_all((listener for listener in sockets if listener.port in (mesh_port, data_port)), is_privileged=False)
 
 
 def _bound(one: ListenAddress) -> socket.socket:

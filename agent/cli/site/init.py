@@ -1,6 +1,7 @@
 """``atoll init``: the keys of a new cluster, and the settings of its first site."""
 
 import argparse
+import shlex
 import sys
 from functools import partial
 
@@ -9,7 +10,15 @@ from agent.cli.shared.local_site_folder import LocalSiteFolder
 from agent.cli.shared.output import print_json
 from agent.cli.shared.passphrase import new_passphrase
 from agent.cli.shared.service_user import adopt
-from agent.cli.site.local_site_takeover import describe_models, finish_takeover, stopped_local_site, take_over
+from agent.cli.site.local_site_takeover import (
+    carried_settings,
+    describe_models,
+    finish_takeover,
+    is_in_cluster,
+    stopped_local_site,
+    take_over,
+    write_carried_settings,
+)
 from agent.cli.site.location_prompts import ask_address, ask_place
 from agent.cli.site.new_site_files import (
     add_settings,
@@ -43,6 +52,11 @@ def init(args: argparse.Namespace) -> int:
     if args.jurisdictions:
         raise UsageError("--from takes no --jurisdictions", mend="set them afterwards with `atoll trust jurisdictions`")
     with stopped_local_site(source) as local_site:
+        if is_in_cluster(local_site):
+            raise UsageError(
+                f"the site in {source} is in a cluster already",
+                mend=f"move it with `atoll join --from {shlex.quote(str(source))}{config_option(args)}`",
+            )
         return _found(args, local_site)
 
 
@@ -61,7 +75,8 @@ def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
             mend="add it to --jurisdictions",
         )
     tier = check_place(args.name, args.region, args.tier, jurisdiction, tuple(args.roles))
-    settings = planned_settings(args)
+    carried = {} if local_site is None else carried_settings(local_site, args)
+    settings = planned_settings(args, carried)
     config = config_path(args)
     notes = check_machine(args, settings)
     private = plan_addresses(settings).only_private()
@@ -70,7 +85,10 @@ def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
     secret = new_passphrase(args.passphrase_file)  # last, so that nobody types it in vain
     with all_or_nothing(settings.identity_dir, config):
         make_state_dir(settings)
-        is_written = write_settings(args, {"site.name": args.name, "site.state_dir": settings.state_dir})
+        if local_site is None:
+            is_written = write_settings(args, {"site.name": args.name, "site.state_dir": settings.state_dir})
+        else:
+            is_written = write_carried_settings(config, args.name, settings, carried)
         found = (
             partial(found_cluster, settings.identity_dir, now=wall(), jurisdictions=vocabulary)
             if local_site is None
@@ -87,9 +105,10 @@ def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
         keep_root_certificate(result.keys.root, config)
         adopt(settings, config)
     notes += add_settings(config, announce_setting(args))
+    remarks = []
     if local_site is not None:
-        notes += describe_models(local_site)
-        notes += finish_takeover(local_site, config)
+        remarks = describe_models(local_site)
+        notes += finish_takeover(local_site, config, {} if is_written else carried)
     keys = result.keys
     if args.json:
         print_json(
@@ -102,7 +121,7 @@ def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
                 "config": str(config),
             }
         )
-        start_or_advise(args, notes)
+        start_or_advise(args, notes, remarks)
         return 0
     print(f"founded cluster {keys.cluster.hex()[:16]} with site {args.name} ({keys.site.hex()[:8]})")
     if is_written:
@@ -114,6 +133,6 @@ def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
     if private:
         print(f"note       {private} is a private address. For sites in other networks to join, set")
         print(f'           [listen] announce = ["PUBLIC NAME OR ADDRESS"] in {config}')
-    start_or_advise(args, notes)
+    start_or_advise(args, notes, remarks)
     print(f"then       atoll token create{config_option(args)} --name NAME --region R --tier T --jurisdiction J")
     return 0

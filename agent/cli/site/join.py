@@ -12,6 +12,7 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from agent.cli.shared.config_lookup import config_path, own_config
@@ -22,10 +23,12 @@ from agent.cli.shared.text_files import read_line
 from agent.cli.site.enrolment import enrol
 from agent.cli.site.environment_proxy import keep_proxy
 from agent.cli.site.join_client import REFUSED, ConnectOptions, IssuedCredentials, admit
+from agent.cli.site.member_move import move_member
 from agent.cli.site.new_site_files import (
     add_settings,
     announce_setting,
     check_machine,
+    describe_member,
     keep_root_certificate,
     make_state_dir,
     missing,
@@ -63,8 +66,22 @@ CANDIDATES_MAX = 64
 """Announced addresses of the issuer that are tried; anybody can announce more."""
 
 
+@dataclass(frozen=True, slots=True)
+class Joined:
+    """What there is to tell of a join."""
+
+    facts: dict[str, object]
+    """For ``--json``."""
+    summary: str
+    details: dict[str, str]
+    notes: list[str]
+    """What the operator must do before the first start."""
+
+
 def join(args: argparse.Namespace) -> int:
     """Join with the token that was given, or with the one that was left for this machine."""
+    if (source := vars(args).get("from")) is not None:
+        return move_member(args, source)
     if args.token is not None:
         return _join(args, _decoded(read_token(args.token)), lambda: True)
     while True:
@@ -117,7 +134,22 @@ def _decoded(text: str) -> Token | PrivateEnrolmentKey:
 
 
 def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wanted: Callable[[], bool]) -> int:
-    """Join the token's cluster, write what this site needs to run, and start it if it is installed as a package.
+    """Join the token's cluster, and start the site if it is installed as a package."""
+    joined = join_cluster(args, token, is_wanted)
+    if args.json:
+        print_json(joined.facts)
+    else:
+        print(joined.summary)
+        for title, text in joined.details.items():
+            print(f"{title:<10} {text}")
+    start_or_advise(args, joined.notes)
+    return 0
+
+
+def join_cluster(
+    args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wanted: Callable[[], bool] = lambda: True
+) -> Joined:
+    """Join the token's cluster, and write what this site needs to run.
 
     A machine with an enrolment key waits for an admin as long as ``is_wanted`` says so.
     """
@@ -161,37 +193,25 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
     usage = "; ".join(filter(None, taken_over))
     adopt(settings, config)
     claims = done.identity.claims
-    if args.json:
-        print_json(
-            {
-                "site": done.site.hex(),
-                "name": claims.name,
-                "cluster": done.cluster.hex(),
-                "region": claims.region,
-                "tier": claims.tier,
-                "jurisdiction": claims.jurisdiction,
-                "seeds": list(admission.seeds),
-                "proxy": None if admission.proxy is None else str(admission.proxy),
-                "config": str(config),
-                "former_usage": usage,
-            }
-        )
-    else:
-        print(
-            f"{claims.name} ({done.site.hex()[:8]}) is a site of cluster {done.cluster.hex()[:16]}:"
-            f" {claims.region}, {claims.tier}, {claims.jurisdiction}"
-        )
-        details = {
-            "state": returning and f"it has kept its keys and everything else in {settings.state_dir}",
-            "settings": is_written and config,
-            "proxy": is_proxy_new and f"{admission.proxy}, from the environment: there is no direct connection",
-            "usage": usage,
-        }
-        for title, text in details.items():
-            if text:
-                print(f"{title:<10} {text}")
-    start_or_advise(args, notes)
-    return 0
+    facts: dict[str, object] = {
+        "site": done.site.hex(),
+        "name": claims.name,
+        "cluster": done.cluster.hex(),
+        "region": claims.region,
+        "tier": claims.tier,
+        "jurisdiction": claims.jurisdiction,
+        "seeds": list(admission.seeds),
+        "proxy": None if admission.proxy is None else str(admission.proxy),
+        "config": str(config),
+        "former_usage": usage,
+    }
+    details = {
+        "state": returning and f"it has kept its keys and everything else in {settings.state_dir}",
+        "settings": is_written and config,
+        "proxy": is_proxy_new and f"{admission.proxy}, from the environment: there is no direct connection",
+        "usage": usage,
+    }
+    return Joined(facts, describe_member(done), {title: str(text) for title, text in details.items() if text}, notes)
 
 
 def _admission(

@@ -1,21 +1,23 @@
 """``atoll init --from``: the local site of ``atoll serve`` becomes the first site of a cluster.
 
+``atoll join --from`` moves a site that is in a cluster already in the same way.
+
 Its state is copied, the copy gets its certificate and its passphrase, and only then is the original deleted. The
 identity arrives last, so a failure leaves the local site as it was.
 """
 
+import argparse
 import shutil
-import tomllib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 from agent.cli.shared.local_site_folder import LOCAL, LocalSiteFolder
+from agent.cli.shared.local_site_settings import Sections, read_lasting_settings
 from agent.cli.shared.output import ROWS_MAX, abridged
-from agent.cli.shared.text_files import read_text
-from agent.cli.site.new_site_files import add_settings, all_or_nothing
-from agent.config.read import FILE_BYTES_MAX, load
+from agent.cli.site.new_site_files import add_settings, all_or_nothing, write_new_settings
+from agent.config.initial_config_file import render_differences
 from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
@@ -39,16 +41,36 @@ def stopped_local_site(path: Path) -> Iterator[LocalSiteFolder]:
         Refused: the site runs.
     """
     folder = LocalSiteFolder(path)
-    if not keystore.has_stored_passphrase(folder.state / StateFolder.IDENTITY):
+    if not (keystore.has_stored_passphrase(folder.state / StateFolder.IDENTITY) or is_in_cluster(folder)):
         raise UsageError(
             f"there is no local site in {path}", mend="name the directory of `atoll serve`: ~/.local/state/atoll/local"
         )
-    if folder.own_settings.exists():
-        load(folder.own_settings)
     with FileLock(folder.change_lock):
         if is_locked(folder.running_lock):
             raise Refused("the local site runs", mend="stop `atoll serve` first")
         yield folder
+
+
+def is_in_cluster(folder: LocalSiteFolder) -> bool:
+    """Whether the site has joined a cluster, or admits others to its own."""
+    identity = folder.state / StateFolder.IDENTITY
+    is_open = folder.cluster_settings.exists() and (identity / "chain.pem").exists()
+    return is_open and not keystore.has_stored_passphrase(identity)
+
+
+def carried_settings(folder: LocalSiteFolder, args: argparse.Namespace) -> Sections:
+    """Return the settings that the site takes along; raises ``ConfigError`` if they are wrong."""
+    sections = read_lasting_settings(folder)
+    sections.pop("site", None)
+    if args.announce:
+        sections.get("listen", {}).pop("announce", None)
+    return sections
+
+
+def write_carried_settings(config: Path, name: str, settings: SiteSettings, carried: Sections) -> bool:
+    """Write a short settings file, unless there is one already; return whether it was written."""
+    site = {"name": name, "state_dir": settings.state_dir}
+    return write_new_settings(config, render_differences({"site": site, **carried}))
 
 
 def take_over(
@@ -67,6 +89,26 @@ def take_over(
     Raises:
         ConfigError: the state folder is in use, or the files cannot be copied.
     """
+
+    def certify(staged: Path) -> None:
+        keys = keystore.load(staged)
+        claims = replace(keys.identity.claims, name=name, region=region, tier=tier, jurisdiction=jurisdiction)
+        # As after a rename, the deployments that name the local site go on selecting it.
+        aliases = () if name == LOCAL else (LOCAL,)
+        keystore.certify_own(keys, replace(claims, roles=roles, moves=claims.moves + 1, aliases=aliases), wall())
+        keystore.replace_stored_passphrase(staged, passphrase)
+
+    copy_state(folder, settings, certify)
+    directory = settings.identity_dir
+    return FoundingResult(keystore.load(directory), directory / "operator" / "root.key", directory / "admin.key")
+
+
+def copy_state(folder: LocalSiteFolder, settings: SiteSettings, prepare_keys: Callable[[Path], object]) -> None:
+    """Copy the site into the state folder of ``settings``; ``prepare_keys`` gets the copy of its identity first.
+
+    Raises:
+        ConfigError: the state folder is in use, or the files cannot be copied.
+    """
     if settings.state_dir.resolve().is_relative_to(folder.path.resolve()):
         raise ConfigError(f"the state directory cannot be in {folder.path}", mend="name another with --state-dir")
     sources = [path for path in folder.state.iterdir() if is_state_entry(path.name) and path.name not in LEFT_BEHIND]
@@ -80,12 +122,7 @@ def take_over(
             for source, target in zip(sources, targets, strict=True):
                 _copy(source, target)
             _copy(folder.state / StateFolder.IDENTITY, staged)
-            keys = keystore.load(staged)
-            claims = replace(keys.identity.claims, name=name, region=region, tier=tier, jurisdiction=jurisdiction)
-            # As after a rename, the deployments that name the local site go on selecting it.
-            aliases = () if name == LOCAL else (LOCAL,)
-            keystore.certify_own(keys, replace(claims, roles=roles, moves=claims.moves + 1, aliases=aliases), wall())
-            keystore.replace_stored_passphrase(staged, passphrase)
+            prepare_keys(staged)
             move_into_place(staged, settings.identity_dir)
     except OSError as error:
         raise ConfigError(
@@ -93,8 +130,6 @@ def take_over(
             why=str(error),
             mend="check owner, permissions and free space there",
         ) from error
-    directory = settings.identity_dir
-    return FoundingResult(keystore.load(directory), directory / "operator" / "root.key", directory / "admin.key")
 
 
 def describe_models(folder: LocalSiteFolder) -> list[str]:
@@ -109,15 +144,13 @@ def describe_models(folder: LocalSiteFolder) -> list[str]:
     return [note]
 
 
-def finish_takeover(folder: LocalSiteFolder, config: Path) -> list[str]:
-    """Delete the original, and add the user's own settings to ``config``; return those that must be added by hand."""
+def finish_takeover(folder: LocalSiteFolder, config: Path, sections: Sections) -> list[str]:
+    """Delete the original, and add these settings to ``config``; return those that must be added by hand."""
     # The keys go first: they are those of a real cluster now, with the root key's former passphrase beside them.
     for path in (folder.state / StateFolder.IDENTITY, folder.state, folder.models):
         shutil.rmtree(path)
-    if not folder.own_settings.exists():
-        return []
-    sections = tomllib.loads(read_text(folder.own_settings, FILE_BYTES_MAX))
-    sections.pop("site", None)
+    for file in (folder.cluster_settings, folder.token):  # the next site in this folder is a new one
+        file.unlink(missing_ok=True)
     values = ({f"{name}.{key}": value} for name, section in sections.items() for key, value in section.items())
     return [note for value in values for note in add_settings(config, value)]
 

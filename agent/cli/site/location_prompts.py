@@ -15,10 +15,15 @@ REGION = "main"
 
 def ask_place(args: argparse.Namespace) -> None:
     """Ask for the name, region, tier and jurisdiction that the command line has left out."""
-    args.name = args.name or _answer("Name of this site", name, _host())
+    args.name = args.name or _answer("Name of this site", name, host_as_name())
     args.region = args.region or _answer("Region, a part of your network", name, REGION)
     args.tier = args.tier or _answer(f"Tier ({', '.join(TIERS)})", _tier, TIERS[0])
-    args.jurisdiction = args.jurisdiction or _answer("Country whose law applies here", _country, "")
+    args.jurisdiction = args.jurisdiction or ask_country("here")
+
+
+def ask_country(where: str, default: str = "") -> str:
+    """Ask for the jurisdiction of a site."""
+    return _answer(f"Country whose law applies {where}", _country, default)
 
 
 def ask_address(own: str) -> list[str]:
@@ -54,7 +59,7 @@ def _country(text: str) -> str:
     return label(meant(text) or text)
 
 
-def _host() -> str:
+def host_as_name() -> str:
     """This machine's name in the form of a site's name."""
     host = socket.gethostname().partition(".")[0].lower()
     return re.sub(r"[^a-z0-9_-]", "-", host).strip("-_")[:64]

@@ -19,15 +19,18 @@ from agent.cli.shared import port_conflicts
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import config_option, config_path
+from agent.cli.shared.local_site_settings import Sections
 from agent.cli.site.packaged_service import is_packaged, start_service
 from agent.config.initial_config_file import as_lines, render, with_values
-from agent.config.read import load
+from agent.config.read import load, parse
 from agent.config.sections.network import ListenSection
 from agent.config.sections.site import STATE_DIR
 from agent.config.settings import SiteSettings
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE
+from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.state_files import PUBLIC, replace_file
 from agent.foundation.errors import AtollError, ConfigError, Refused, Unreachable, UsageError
+from agent.foundation.toml_writing import render_sections
 from agent.wire.limits import ADDRESSES_MAX
 
 FREE_BYTES_MIN = 64 << 20
@@ -35,14 +38,14 @@ FREE_BYTES_MIN = 64 << 20
 _HERE = "run this as root, or name another"
 
 
-def planned_settings(args: argparse.Namespace) -> SiteSettings:
-    """The settings in the file, if there is one; else the defaults with ``--state-dir``.
+def planned_settings(args: argparse.Namespace, carried: Sections | None = None) -> SiteSettings:
+    """The settings in the file, if there is one; else the defaults with ``--state-dir`` and the ``carried`` ones.
 
     Raises:
         ConfigError: the file is there and wrong.
         UsageError: the file says another state folder or other addresses than the command line.
     """
-    settings = _file_or_defaults(args)
+    settings = _file_or_defaults(args, carried or {})
     announce = tuple(dict.fromkeys(args.announce))
     if not announce:
         return settings
@@ -65,7 +68,7 @@ def announce_setting(args: argparse.Namespace) -> dict[str, object]:
     return {"listen.announce": tuple(dict.fromkeys(args.announce))} if args.announce else {}
 
 
-def _file_or_defaults(args: argparse.Namespace) -> SiteSettings:
+def _file_or_defaults(args: argparse.Namespace, carried: Sections) -> SiteSettings:
     path = config_path(args)
     wanted: Path | None = args.state_dir
     if path.exists():
@@ -77,7 +80,7 @@ def _file_or_defaults(args: argparse.Namespace) -> SiteSettings:
                 mend="change the file, or leave the option out",
             )
         return settings
-    defaults = SiteSettings()
+    defaults = parse(render_sections(carried), "the local site's settings") if carried else SiteSettings()
     return replace(defaults, site=replace(defaults.site, state_dir=wanted or STATE_DIR))
 
 
@@ -223,9 +226,21 @@ def keep_root_certificate(root: bytes, config: Path) -> None:
         replace_file(path, ssl.DER_cert_to_PEM_cert(root).encode(), mode=PUBLIC)
 
 
-def start_or_advise(args: argparse.Namespace, notes: Sequence[str]) -> None:
-    """Start the packaged service, or say how to start the agent; ``notes`` come from ``check_machine``."""
-    lines = [f"note       {note}" for note in notes]
+def describe_member(keys: SiteKeys) -> str:
+    """Return the line that says which site of which cluster this is."""
+    claims = keys.identity.claims
+    return (
+        f"{claims.name} ({keys.site.hex()[:8]}) is a site of cluster {keys.cluster.hex()[:16]}:"
+        f" {claims.region}, {claims.tier}, {claims.jurisdiction}"
+    )
+
+
+def start_or_advise(args: argparse.Namespace, notes: Sequence[str], remarks: Sequence[str] = ()) -> None:
+    """Start the packaged service, or say how to start the agent.
+
+    ``notes`` say what must be done first, as those of ``check_machine``; ``remarks`` do not hold the service back.
+    """
+    lines = [f"note       {note}" for note in (*remarks, *notes)]
     if is_packaged(config_path(args)) and not notes:
         start_service()
         lines.append("service    runs, now and at every boot")
@@ -233,8 +248,8 @@ def start_or_advise(args: argparse.Namespace, notes: Sequence[str]) -> None:
         lines.append(f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)")
     if not args.json:
         print("\n".join(lines))
-    elif notes:
-        print("\n".join(f"note: {note}" for note in notes), file=sys.stderr)
+    elif notes or remarks:
+        print("\n".join(f"note: {note}" for note in (*remarks, *notes)), file=sys.stderr)
 
 
 def _make_parents(path: Path) -> None:

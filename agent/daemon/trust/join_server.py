@@ -320,7 +320,7 @@ class JoinServer:
             raise Refused(
                 "the local site of `atoll serve` admits no others",
                 why="its root key has no passphrase of yours yet",
-                mend="stop it, and make it a cluster's first site: atoll init --from ~/.local/state/atoll/local",
+                mend="run `atoll site add NAME`, which asks for one and opens the site to the network",
             )
         if key_id(self._keys.issuer.private_key.public_key()) in self._retired():
             raise Refused(

@@ -5,6 +5,7 @@ Atoll is on no package index, so no advice may make pip look for its name: a str
 
 import os
 import shlex
+import shutil
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -23,6 +24,7 @@ Extra = Literal[
     "gpu",
     "images",
     "language",
+    "llama",
     "mlflow",
     "tables",
     "tracing",
@@ -42,6 +44,7 @@ MODULES: Final[dict[Extra, tuple[str, ...]]] = {
     "train": ("torch", "safetensors", "onnx", "onnxscript", "PIL", "arro3", "python_calamine", "yaml"),
     "transformers": ("torch", "transformers", "PIL"),
     "vision": ("timm", "torchvision"),
+    "llama": ("gguf", "onnx"),
     "language": ("torch", "transformers", "sentence_transformers", "gguf", "onnx_ir", "onnxruntime_genai"),
     "tables": ("skl2onnx", "skops"),
     "demo": ("torch", "safetensors", "onnx", "onnxscript", "PIL", "av", "tritonclient"),
@@ -58,6 +61,13 @@ _DEBIAN_PACKAGES: Final = {
     "gpu": "atoll-gpu",
 }
 _IMAGE_VARIANTS: Final = {"train": "train", "transformers": "train", "vision": "train", "gpu": "gpu"}
+
+
+class MissingExtra(UsageError):
+    """This process lacks modules that an extra brings. A command may offer to install it."""
+
+    extra: Extra
+    modules: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +90,7 @@ class Installation:
 
     def advice(self, extra: Extra) -> str:
         """Return what to do to get the extra."""
-        if command := self._command(extra):
+        if command := self.command(extra):
             return f"run `{shlex.join(command)}`"
         if self.kind == "debian" and extra in _DEBIAN_PACKAGES:
             architecture = "arm64" if os.uname().machine == "aarch64" else "amd64"
@@ -93,9 +103,22 @@ class Installation:
         lack = {"debian": "no Debian package has this; ", "image": "no container image has this; "}.get(self.kind, "")
         return f"{lack}run `make install EXTRAS={extra}` in a checkout of Atoll, and use its .venv/bin/atoll"
 
-    def _command(self, extra: Extra) -> tuple[str, ...]:
+    def converter_extra(self, modules: Iterable[str]) -> Extra:
+        """Return the smallest extra that this installation can get, with these modules for converting a model."""
+        if self.kind in ("debian", "image"):
+            return "train" if {*modules} <= {*MODULES["train"], *MODULES["transformers"]} else "language"
+        return "llama" if {*modules} <= {*MODULES["llama"]} else "language"
+
+    def installer(self) -> tuple[str, ...]:
+        """Return the command that installs packages. An environment that uv has made has no pip."""
+        if find_spec("pip") is None and shutil.which("uv"):
+            return "uv", "pip", "install", "--python", self.python
+        return self.python, "-m", "pip", "install"
+
+    def command(self, extra: Extra) -> tuple[str, ...]:
+        """Return the command that installs the extra without root; empty if there is none."""
         make = ("make", "-C", str(self.source))
-        pip = (self.python, "-m", "pip", "install")
+        pip = self.installer()
         if extra == "demo":  # it also needs a model and data, which pip does not bring
             return (*make, "demo") if self.kind in ("make", "checkout") else ()
         if self.kind == "make":
@@ -152,4 +175,15 @@ def package_advice(name: str | None) -> str:
 def require(extra: Extra, what: str, modules: Iterable[str] = ()) -> None:
     """Raise ``UsageError`` with ``what`` unless ``modules`` are installed, by default all those of the extra."""
     if missing := [name for name in modules or MODULES[extra] if find_spec(name) is None]:
-        raise UsageError(what, why=f"packages are missing: {', '.join(missing)}", mend=install_advice(extra))
+        raise missing_extra(extra, missing, what)
+
+
+def missing_extra(
+    extra: Extra, modules: Iterable[str], what: str, *, reason: str = "", mend: str = "{}"
+) -> MissingExtra:
+    """Return the error for missing modules. ``reason``: why they are needed; ``mend``: a text around the advice."""
+    modules = tuple(modules)
+    why = f"{reason + ', and ' if reason else ''}packages are missing: {', '.join(modules)}"
+    error = MissingExtra(what, why=why, mend=mend.format(install_advice(extra)))
+    error.extra, error.modules = extra, modules
+    return error

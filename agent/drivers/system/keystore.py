@@ -16,7 +16,7 @@ file                       holds
 ``issuer.new.key``         made here, and not certified by the root yet
 ``admin.key``              where an operator works: signs documents and revocations
 ``operator/root.key``      encrypted; move it (with ``operator/root.pem``) off the site
-``operator/passphrase``    of the root key, only at the local site of ``atoll serve``, which admits nobody
+``operator/passphrase``    of the root key, only at the local site of ``atoll serve``, until it admits others
 =========================  =========================================================================
 """
 

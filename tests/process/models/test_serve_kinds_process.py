@@ -1,6 +1,7 @@
 """For each kind of model, the request that ``atoll serve`` prints is answered."""
 
 import json
+import shlex
 import sys
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -10,13 +11,13 @@ import pandas as pd
 import pytest
 import xgboost
 from failing_models import save_bert
-from local_sites import DOUBLE, new_user
+from local_sites import ATOLL, DOUBLE, new_user
 from onnx import TensorProto, helper, numpy_helper
 from serving_site import image_model, save_model
 
 from tests.llama_cpp_programs import program
 from tests.small_torch_models import SIZES, clip, saved, tokenizer
-from tests.tidy.examples import examples
+from tests.tidy.examples import commands, examples
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.workers import tiny_gguf_models
 from tests.unit.workers.small_decoder import language_folder
@@ -157,3 +158,13 @@ def test_the_notebook_of_the_manual_and_a_torch_module_are_served(user):
     assert done.returncode == 0, done.stderr
     assert "{'value': 1000" in done.stdout
     assert "/v2/models/linear/ask" in done.stdout
+
+
+def test_the_readme_begins_with_a_chat(user):
+    firsts = (
+        next(block for block in examples() if block.page == page) for page in ("README.md", "docs/start/index.md")
+    )
+    (words,) = {tuple(words) for block in firsts for words in commands(block.text)}
+    command = shlex.join([*ATOLL, *words])
+    # The answer is sampled, so any will do.
+    assert user.shell(f"echo 'What is the capital of France?' | {command}").partition("chat ends.")[2].strip()

@@ -51,10 +51,9 @@ def user():
         yield made
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/start/index.md"])
-def test_the_manual_begins_with_a_command_whose_request_is_answered(page):
-    first = next(example for example in examples() if example.page == page)
-    (words,) = re.findall(r"(?m)^atoll (serve \S+)", first.text)
+def test_the_manual_has_a_command_whose_request_is_answered():
+    text = "\n".join(example.text for example in examples() if example.page == "docs/start/index.md")
+    (words,) = re.findall(r"(?m)^atoll (serve examples/\S+)", text)
     with new_user(has_own_address=False) as user:
         (user.home / "examples").symlink_to(ROOT / "examples")
         process = user.start(*ATOLL, *words.split())
@@ -155,7 +154,7 @@ def test_it_copes_with_taken_ports_a_long_home_and_an_expired_certificate():
         assert serving.told["url"] == f"http://{user.host}:8010"
         assert serving.ask() == "[[2.0,4.0]]"
         assert keystore.load(user.folder / "state/identity").identity.not_after > wall()
-        (sockets,) = re.findall('"runtime_dir" = "(.*)"', Path(serving.told["config"]).read_text())
+        (sockets,) = re.findall('runtime_dir = "(.*)"', Path(serving.told["config"]).read_text())
 
         assert user.atoll("stop", "--config", serving.told["config"]).returncode == 0
         assert serving.process.wait(60) == 0
@@ -202,7 +201,7 @@ def test_the_local_site_becomes_the_first_of_a_cluster(user):
     config = ("--config", serving.told["config"])
     assert user.atoll("model", "push", times_model(user.home, 3), "--name", "pushed", *config).returncode == 0
     place = ("--region", "north", "--tier", "core", "--jurisdiction", "DE")
-    assert "atoll init --from" in user.atoll("token", "create", "--name", "paris", *place, *config).stderr
+    assert "atoll site add" in user.atoll("token", "create", "--name", "paris", *place, *config).stderr
     stored = (user.folder / "state/identity/operator/passphrase").read_text()
 
     berlin = Daemon(user.home, "berlin", host=user.host)

@@ -97,7 +97,7 @@ def first_page() -> str:
     page = [
         example
         for example in examples()
-        if example.page == "docs/start/index.md" and "atoll serve " not in example.text
+        if example.page == "docs/start/two-sites.md" and "atoll serve " not in example.text
     ]
     text = "".join(example.text for example in page if example.language == "sh" and example.is_whole).replace(
         "/tmp/", "/srv/"

@@ -128,7 +128,9 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
         except UsageError as error:  # the folder means nothing to the user
             shown = f"hf:{repository}" + (f"@{revision}" if revision else "")
             what, why, mend = (text.replace(str(folder), shown) for text in (error.what, error.why, error.mend))
-            raise type(error)(what, why=why, mend=mend) from None
+            renamed = type(error)(what, why=why, mend=mend)
+            vars(renamed).update(vars(error) | vars(renamed))  # such as the extra that is missing
+            raise renamed from None
 
 
 def _stays_inside(name: str) -> bool:

@@ -19,7 +19,7 @@ from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note, show_activity
 from agent.drivers.model_files.safetensors_files import weight_files
 from agent.drivers.processes.converter_process import run_converter
-from agent.drivers.system.extras import install_advice
+from agent.drivers.system.extras import INSTALLATION, missing_extra
 from agent.drivers.system.feature_registry import load_part
 from agent.features.language.cli.conversion_check import compare, not_compared
 from agent.features.language.cli.encoder_settings import Module, encoder_settings, named_prompts, read_modules
@@ -215,10 +215,12 @@ def _unsuitable(graph: Path, task: str, config: dict[str, Any]) -> str:
 
 def _export(path: Path, task: str, file: Path, reason: str) -> None:
     if missing := [name for name in PACKAGES if find_spec(name) is None]:
-        raise UsageError(
+        raise missing_extra(
+            INSTALLATION.converter_extra(missing),
+            missing,
             f"{path} has to be converted first, which is not possible here",
-            why=f"{reason}, and packages are missing: {', '.join(missing)}",
-            mend=f"download {OWN_GRAPH} too, if the model has one; or {install_advice('language')}",
+            reason=reason,
+            mend=f"download {OWN_GRAPH} too, if the model has one; or {{}}",
         )
     show_activity(f"atoll: converting {path}, which takes up to a minute")
     done = run_converter(EXPORTER, task, path, file, folder=file.parent)

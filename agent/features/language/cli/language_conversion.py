@@ -25,7 +25,7 @@ from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note, show_activity
 from agent.drivers.model_files.non_onnx_file_detection import GENERATORS
 from agent.drivers.processes.converter_process import run_converter
-from agent.drivers.system.extras import install_advice
+from agent.drivers.system.extras import INSTALLATION, missing_extra
 from agent.drivers.system.file_descriptors import open_without_link
 from agent.drivers.system.short_process import Outcome
 from agent.features.language.cli.conversion_check import compare, not_compared
@@ -183,11 +183,12 @@ def _convert(path: Path, folder: Path, precision: str) -> bool:
 def require_converter(path: Path, packages: Sequence[str], reason: str = "") -> None:
     """Raise ``UsageError`` if packages for a conversion are missing; ``reason``: why the model is not like Llama."""
     if missing := [name for name in packages if find_spec(name) is None]:
-        missed = f"packages are missing: {', '.join(missing)}"
-        raise UsageError(
+        raise missing_extra(
+            INSTALLATION.converter_extra(missing),
+            missing,
             f"{path} has to be converted first, which is not possible here",
-            why=f"it is not like Llama ({reason}), and {missed}" if reason else missed,
-            mend=f"{install_advice('language')}; sites that only serve the model do not need it",
+            reason=reason and f"it is not like Llama ({reason})",
+            mend="{}; sites that only serve the model do not need it",
         )
 
 

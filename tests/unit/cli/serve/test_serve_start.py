@@ -46,3 +46,18 @@ def test_commands_use_the_local_site_unless_they_make_a_site_or_there_is_another
     (tmp_path / "current").unlink()
     installed.touch()
     assert config_lookup.config_path(parse(["status"])) == installed
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        ((), "required: FILE"),
+        (("m.onnx", "--join", "paris"), "takes no model"),
+        (("--join", "paris"), "atoll site add paris"),
+        (("--join", "atoll1.abc"), "cut off"),
+        (("m.onnx", "--host", "10.0.0.1:80"), "--host"),
+    ],
+)
+def test_mistakes_are_found_before_anything_is_written(bare, tmp_path, words, told):
+    assert told in bare("serve", *words).err
+    assert not (tmp_path / "atoll").exists()
