@@ -4,6 +4,7 @@
 to, when it left, and what came of it.
 """
 
+import heapq
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,7 +18,8 @@ from agent.logic.audit.egress_report import ANSWERED, Receiver, Sum, is_within
 from agent.logic.audit.hash_chain import AuditEntry, Decision
 from agent.logic.audit.refusals import refusal_in
 from agent.logic.audit.relayed_traffic import OTHER_LABELS, RelayedTraffic, is_carried
-from agent.wire.answers.audit import FlowRow, FlowSums, ReasonRow
+from agent.logic.audit.sent_files import SentFiles
+from agent.wire.answers.audit import FlowFile, FlowRow, FlowSums, ReasonRow
 from agent.wire.residency_matching import Group, allowing
 
 FLOWS_MAX: Final = 3000
@@ -27,6 +29,9 @@ REASONS_MAX: Final = 200
 """Different reasons for refusals and failures; a person reads no more."""
 UNDER_WAY_MAX: Final = 10_000
 """Requests whose outcome may still come, from which the model is known."""
+NAMED_FILES_MAX: Final = 1000
+"""The largest files, which an answer names so that several logs can be added up; about 70 KB of JSON."""
+DIGEST_CHARS: Final = 16
 BINS: Final = 48
 """Bars of the plot over time."""
 OTHERS: Final = ""
@@ -83,6 +88,9 @@ class DataFlows:
         self._under_way: OrderedDict[tuple[str, SiteId], str] = OrderedDict()
         self._bytes: Counter[int] = Counter()
         self._refused: Counter[int] = Counter()
+        self._files = SentFiles()
+        self._largest: list[tuple[int, str, int, _Flow]] = []
+        """A heap of files, each with its size, digest, bin and flow."""
         self.relayed = RelayedTraffic()
 
     def add(self, entry: AuditEntry) -> None:
@@ -109,11 +117,16 @@ class DataFlows:
 
     def _count(self, entry: AuditEntry, what: str) -> None:
         one = entry.decision
-        total = self._sum(one, what)
+        flow = self._find_flow(one, what)
+        total = self._flows.setdefault(flow, Sum())
         if one.kind != "outcome":
             total.entries += 1
-            total.bytes += one.bytes
-            self._bytes[self._bin(entry)] += one.bytes
+            size = self._files.count_bytes(one, flow)
+            total.bytes += size
+            self._bytes[self._bin(entry)] += size
+            if one.kind == "blob" and size:
+                keep = heapq.heappush if len(self._largest) < NAMED_FILES_MAX else heapq.heappushpop
+                keep(self._largest, (size, one.subject[:DIGEST_CHARS], self._bin(entry), flow))
             return
         total.bytes_back += one.bytes
         total.answered += one.detail == ANSWERED
@@ -133,12 +146,12 @@ class DataFlows:
     def _width_s(self, since_s: float) -> float:
         return max(1.0, (self._until_s - since_s) / BINS)
 
-    def _sum(self, one: Decision, what: str) -> Sum:
+    def _find_flow(self, one: Decision, what: str) -> _Flow:
         kind = "forward" if one.kind == "outcome" else one.kind
         flow = _Flow(kind, what, one.label, one.receiver, one.name, folded(one.place), one.allowed_by)
         if flow not in self._flows and len(self._flows) >= FLOWS_MAX:
             flow = flow._replace(what=OTHERS, label=OTHER_LABELS if one.label else ())
-        return self._flows.setdefault(flow, Sum())
+        return flow
 
     def _count_reason(self, entry: AuditEntry, key: tuple[bool, str, str, str], count: int) -> None:
         if key not in self._reasons and len(self._reasons) >= REASONS_MAX:
@@ -156,8 +169,13 @@ class DataFlows:
         """
         last = max((*self._bytes, *self._refused), default=0)
         count = max(BINS, last + 1)
+        numbers = {flow: number for number, flow in enumerate(self._flows)}
         return FlowSums(
             flows=[_row(flow, total, receiver, groups) for flow, total in self._flows.items()],
+            files=[
+                FlowFile(flow=numbers[flow], digest=digest, bytes=size, bin=at)
+                for size, digest, at, flow in self._largest
+            ],
             refused=self._reason_rows(is_refused=True),
             failed=self._reason_rows(is_refused=False),
             since=self._since_s,

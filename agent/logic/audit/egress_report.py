@@ -21,6 +21,7 @@ from agent.logic.audit.hash_chain import AuditEntry, Decision
 from agent.logic.audit.refusals import refusal_in
 from agent.logic.audit.relayed_traffic import RelayedTraffic, is_carried
 from agent.logic.audit.sample_access import AccessReport
+from agent.logic.audit.sent_files import SentFiles
 from agent.logic.audit.sink_batches import EVENTS_OF
 from agent.wire.answers.audit import CommandRow, ReviewRow
 from agent.wire.residency_matching import Group, allowing
@@ -106,6 +107,7 @@ class EgressReport:
         self.sent = SentContents()
         self._jurisdiction = jurisdiction
         self._sums: dict[_Key, Sum] = {}
+        self._files = SentFiles()
         self.relayed = RelayedTraffic()
         self.reviews: deque[ReviewRow] = deque(maxlen=LINES_MAX)
         """The latest entries about reviewers, as ``review_in`` returns them."""
@@ -145,6 +147,8 @@ class EgressReport:
         if one.kind != "outcome":
             self.sent.add(entry, kind)
         key = _Key(kind, one.label, one.receiver, one.name, folded(one.place), one.allowed_by)
+        if kind == "blob":
+            counted.bytes = self._files.count_bytes(one, key)
         if (known := self._sums.get(key)) is not None:
             known.add(counted)
             return

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from agent.foundation.countries import folded
 from agent.foundation.ids import SiteId, short
 from agent.logic.audit.hash_chain import Decision
+from agent.logic.audit.sent_files import SentFiles
 from agent.wire.answers.audit import RelayedRow
 
 ROWS_MAX: Final = 3000
@@ -56,6 +57,7 @@ class RelayedTraffic:
 
     def __init__(self) -> None:
         self._sums: dict[_Row, tuple[int, int, int]] = {}
+        self._files = SentFiles()
 
     def add(self, one: Decision) -> None:
         """Add an entry; one without a relay is ignored."""
@@ -70,7 +72,8 @@ class RelayedTraffic:
             label = OTHER_LABELS if row.label else ()
             row = row._replace(sender=row.sender and OTHERS, name=OTHERS, label=label)
         entries, size, unmeasured = self._sums.get(row, (0, 0, 0))
-        self._sums[row] = entries + 1, size + one.bytes, unmeasured + bool(found and found[3])
+        size += self._files.count_bytes(one, row)
+        self._sums[row] = entries + 1, size, unmeasured + bool(found and found[3])
 
     def rows(self, name: str, jurisdiction: str) -> list[RelayedRow]:
         """Return the sums; the arguments describe the site whose log it is."""

@@ -8,6 +8,7 @@ from typing import Final
 from agent.foundation.countries import folded
 from agent.foundation.ids import SiteId, short
 from agent.logic.audit.hash_chain import AuditEntry, Decision
+from agent.logic.audit.sent_files import SentFiles
 from agent.wire.answers.audit import SentRow
 
 ROWS_MAX: Final = 10_000
@@ -32,6 +33,7 @@ class SentContents:
 
     def __init__(self) -> None:
         self._rows: dict[tuple[SiteId, str, str, str, str], SentRow] = {}
+        self._files = SentFiles()
 
     def add(self, entry: AuditEntry, kind: str) -> None:
         """Count an entry that ``EgressReport`` lists as ``kind``."""
@@ -59,7 +61,7 @@ class SentContents:
             )
         row = self._rows[key]
         row.entries += 1
-        row.bytes += decision.bytes
+        row.bytes += self._files.count_bytes(decision, key)
         row.last_at = at
 
     def rows(self, site: SiteId) -> list[SentRow]:

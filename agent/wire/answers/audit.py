@@ -146,6 +146,18 @@ class ReasonRow(JsonObject):
     last_at: float
 
 
+class FlowFile(JsonObject):
+    """A file in a flow. Each site that has supplied a part of it has the whole size in its own log."""
+
+    flow: int
+    """Its index in ``flows``."""
+    digest: str
+    """The first digits."""
+    bytes: int
+    bin: int
+    """The index in ``bytes_by_bin`` at which it counts."""
+
+
 class FlowSums(JsonObject):
     """What has left and what was refused, added up for a picture."""
 
@@ -157,6 +169,8 @@ class FlowSums(JsonObject):
     bin_s: float
     bytes_by_bin: list[int]
     refused_by_bin: list[int]
+    files: Sequence[FlowFile] = ()
+    """The largest."""
 
 
 class FlowsOwner(JsonObject):

@@ -11,7 +11,7 @@ BLOB = Decision("blob", "", PARIS, (), 10, "risk-1", name="paris", place="FR")
 def sent(*decisions):
     report = EgressReport()
     for number, decision in enumerate(decisions, 1):
-        report.add(AuditEntry(number, bytes(32), 1000 * number, decision))
+        report.add(AuditEntry(number, bytes(32), 1000 * number, replace(decision, subject=str(number))))
     return [(row["what"], row["bytes"], row["first_at"], row["last_at"]) for row in report.sent.rows(HERE)]
 
 

@@ -12,6 +12,7 @@ const PERIODS = [[3600, "Hour"], [86400, "Day"], [604800, "Week"], [0, "All"]];
 const KINDS = { forward: "request", blob: "file", other: "other" };
 const MEASURES = [["bytes", "Bytes"], ["entries", "Transfers"]];
 const GIVEN_UP = "given up: another site was faster, or the caller stopped waiting";
+const FILES = "A file counts with its whole size, once for each site that received it. Fewer bytes may have left a sender: the receiver may have had parts of the file, or fetched them from other sites.";
 const HEIGHT = 56;
 const ROWS_MAX = 1000; // of a table; two hundred sites may have a hundred times as many
 const NAMED_MAX = 5;
@@ -33,6 +34,7 @@ export function mount(root, site) {
   const detour = element("p", { class: "hint" });
   const again = element("button", { type: "button", hidden: true, onclick: () => follow() }, "Read again");
   const time = element("div", { class: "over-time" });
+  const aboutFiles = element("p", { class: "hint about-files", hidden: true }, FILES);
   const picture = sankey("Where data went");
   /** @type {Table<Flow>} */
   const flows = table({
@@ -71,6 +73,7 @@ export function mount(root, site) {
     details,
     picture.element,
     time,
+    aboutFiles,
   );
   root.classList.add("stack");
   root.append(
@@ -151,16 +154,18 @@ export function mount(root, site) {
     const wrong = told.flows.filter((one) => one.is_within === false).length;
     const passed = told.relayed.filter((one) => !isCarried(one));
     const places = [...new Set(passed.map((one) => one.relay_jurisdiction || "an unknown place"))].sort().join(", ");
-    setText(detour, passed.length ? `${bytes(passed.reduce((sum, one) => sum + one.bytes, 0))} passed relays in ${places}, encrypted` : "");
+    const bound = passed.filter((one) => one.kind === "blob").length > 1 ? "Up to " : ""; // each way has the whole size of a file
+    setText(detour, passed.length ? `${bound}${bytes(passed.reduce((sum, one) => sum + one.bytes, 0))} passed relays in ${places}, encrypted` : "");
     setText(forbidden, wrong ? `${wrong} of these flows went where a label forbids it` : "No flow went where a label forbids it");
     forbidden.className = wrong ? "problem" : "hint";
     const sum = (rows, key) => rows.reduce((all, one) => all + one[key], 0).toLocaleString("en");
     [sum(told.flows, "entries"), sum(told.refused, "count"), sum(told.failed, "count"), sum(told.relayed, "entries")].forEach((all, index) => setText(tabs[index][1], all));
-    setText(since, `${bytes(total)} from ${told.whose} ${from}, by ${told.isOne ? "its own audit log" : "their own audit logs"}`);
+    setText(since, `${told.isUpperBound ? "At most " : ""}${bytes(total)} from ${told.whose} ${from}, by ${told.isOne ? "its own audit log" : "their own audit logs"}`);
     offer(receiver, [...told.flows.map((one) => one.site), ...told.relayed.map((one) => one.name)], "every site");
     offer(model, told.flows.map((one) => one.what).filter(Boolean), "everything");
     picture.update(linksOf(told), measure === "bytes" ? bytes : number, measure);
     time.replaceChildren(...overTime(told));
+    aboutFiles.hidden = !told.flows.some((one) => one.kind === "blob");
     fillTable();
     refused.update(told.refused);
     relayed.update(told.relayed);
