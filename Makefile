@@ -41,7 +41,7 @@ demo: ## several sites on this machine: they meet, serve, train and survive; ins
 	@$(BIN)/python -m compileall -q agent
 	$(BIN)/atoll demo
 
-docs: ## the manual as a site, which the web UI then serves, too
+docs: ## the manual as a site, after a change to its pages; the web UI serves it
 	@test -x $(BIN)/mkdocs || packaging/setup.sh --extras=docs
 	$(BIN)/python -m mkdocs build
 	@echo "open $(CURDIR)/$(VENV)/share/atoll/docs/index.html"

@@ -2,7 +2,9 @@
 
 import os
 import re
+import subprocess
 import sys
+import sysconfig
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -12,15 +14,31 @@ from chromium import Chromium
 from simulated_page import SimulatedPage
 from yarl import URL
 
+from agent.features.web_ui.daemon.page import manual as served
 from agent.features.web_ui.daemon.page import server
 from agent.features.web_ui.daemon.page.access import PageAuthentication
 
 ROOT = Path(__file__).parents[3]
 sys.path.append(str(ROOT / "packaging"))
-from python_environment import MANUAL, build_manual  # noqa: E402
+from python_environment import MANUAL, build_manual, build_wheel  # noqa: E402
 
 pytestmark = pytest.mark.process
 
+LINKED = {"Sec-Fetch-Site": "cross-site"}
+READ_MANUAL = """
+import asyncio, os, sys, aiohttp
+from agent.features.web_ui.daemon.page import access, server
+
+async def main():
+    page = await server.PageServer.start(access.PageAuthentication(os.urandom, dict), "127.0.0.1", 0, [], about={})
+    async with aiohttp.ClientSession(f"http://127.0.0.1:{page.port}") as http:
+        for name in ("", "/operate/web-ui.html", "/pictures/models.webp", "/search_index.js", "/install.html"):
+            print((await http.get(f"/docs{name}")).status)
+    await page.close()
+    print(server.__file__)
+
+asyncio.run(main())
+"""
 FOUND = "#search-results a[href^='configuration.html#']"
 
 
@@ -41,7 +59,7 @@ async def browser(tmp_path: Path) -> AsyncIterator[Chromium]:
 
 
 def test_the_web_ui_looks_where_the_packages_and_make_docs_put_it() -> None:
-    assert Path(sys.prefix, MANUAL) == server.MANUAL
+    assert Path(sys.prefix, MANUAL) == served.PLACES[0]
     assert f"site_dir: .venv/{MANUAL} " in (ROOT / "mkdocs.yml").read_text()
 
 
@@ -78,7 +96,7 @@ async def search(browser: Chromium) -> None:
 async def test_a_reader_finds_a_setting_in_the_web_ui_and_in_the_files(
     manual: Path, browser: Chromium, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "MANUAL", manual)
+    monkeypatch.setattr(served, "PLACES", [manual])
     page = await SimulatedPage.start(browser, tmp_path, site_count=3)
     try:
         await browser.go(page.url)
@@ -98,20 +116,45 @@ async def test_a_reader_finds_a_setting_in_the_web_ui_and_in_the_files(
     ("folder", "path", "status", "text"),
     [
         ("docs", "index.html", 200, "<h1"),
-        ("docs", "nothing.html", 404, ""),
-        ("docs", "..%2Fbeside.txt", 404, "Not Found"),
+        ("docs", "", 200, "<h1"),
+        ("docs", "no/<b>.html", 404, 'no/&lt;b&gt;.html</code> in this version.</p><a href="../../docs/index.html">'),
+        ("docs", "%00", 404, "Page not found"),
+        ("docs", "..%2Fbeside.txt", 404, "Page not found"),
         ("missing", "index.html", 404, "make docs"),
     ],
 )
 async def test_it_is_served_without_a_sign_in_under_the_web_uis_policy(
     manual: Path, monkeypatch: pytest.MonkeyPatch, folder: str, path: str, status: int, text: str
 ) -> None:
-    monkeypatch.setattr(server, "MANUAL", manual.with_name(folder))
+    monkeypatch.setattr(served, "PLACES", [manual.with_name(folder)])
     page = await server.PageServer.start(PageAuthentication(os.urandom, dict), "127.0.0.1", 0, [], about={})
     try:
         url = URL(f"http://127.0.0.1:{page.port}/docs/{path}", encoded=True)
-        async with aiohttp.ClientSession() as http, http.get(url) as response:
+        async with aiohttp.ClientSession() as http, http.get(url, headers=LINKED) as response:
+            assert response.content_type == "text/html"
             assert (response.status, text in await response.text()) == (status, True)
             assert response.headers["Content-Security-Policy"] == server.HEADERS["Content-Security-Policy"]
     finally:
         await page.close()
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return build_wheel(tmp_path_factory.mktemp("wheel"))
+
+
+@pytest.mark.parametrize("way", ["wheel", "prefix", "checkout"])
+def test_every_installation_has_it(way: str, wheel: Path, tmp_path: Path) -> None:
+    """Each environment borrows the libraries of the tests, but not their ``agent``."""
+    python = tmp_path / "venv/bin/python"
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
+    what = {"wheel": [wheel], "prefix": [wheel, f"--prefix={tmp_path}/local"], "checkout": ["--editable", ROOT]}[way]
+    install = [sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--no-deps", "--no-compile"]
+    subprocess.run([*install, *what], check=True)
+    (packages,) = tmp_path.glob("venv/lib/*/site-packages")
+    paths = [*tmp_path.glob("local/**/site-packages"), sysconfig.get_path("purelib")]
+    (packages / "libraries.pth").write_text("\n".join(map(str, paths)))
+    done = subprocess.run([python, "-I", "-c", READ_MANUAL], capture_output=True, text=True, check=False)
+    *statuses, source = done.stdout.split() or [""]
+    assert statuses == ["200"] * 5, done.stderr
+    assert Path(source).is_relative_to(ROOT if way == "checkout" else tmp_path)

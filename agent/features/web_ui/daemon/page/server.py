@@ -28,7 +28,6 @@ import asyncio
 import hashlib
 import logging
 import ssl
-import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -47,6 +46,7 @@ from agent.daemon.api.roles import PageRoute, Role, View, may_use
 from agent.daemon.core.output_filtering import for_its_role
 from agent.daemon.core.remote_admin import REMOTE_ADMIN, RemoteAdmin
 from agent.drivers.network.tls_handshake_limits import HandshakeLimiter
+from agent.features.web_ui.daemon.page import manual
 from agent.features.web_ui.daemon.page.access import SESSION_S, PageAuthentication, Session, login_address
 from agent.features.web_ui.daemon.page.compression import packed
 from agent.features.web_ui.daemon.page.compression import response as compressed_response
@@ -68,8 +68,6 @@ HEADER_BYTES_MAX, PROXIED_HEADER_BYTES_MAX = 8 << 10, 32 << 10
 IDLE_TIMEOUT_S = 30.0
 BACKLOG = 64
 STATIC = Path(__file__).parent / "static"
-MANUAL = Path(sys.prefix, "share/atoll/docs")
-"""The built manual, where the packages install it and ``make docs`` writes it."""
 TYPES = {
     ".css": "text/css",
     ".html": "text/html",
@@ -262,7 +260,7 @@ class PageServer:
         application = web.Application(
             middlewares=[self._connections.middleware(), self._guard], client_max_size=BODY_BYTES_MAX
         )
-        application.add_routes([_manual()])
+        application.add_routes(manual.routes())
         application.on_response_prepare.append(_add_headers)
         routes = [
             web.get("/", self._file),
@@ -322,11 +320,13 @@ class PageServer:
                 mend=mend,
             )
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
-        if request.path != "/" and fetch_site not in ("same-origin", "none"):
+        # Other pages may link to these, which hold nothing of the site.
+        is_linkable = request.path == "/" or manual.is_for_manual(request)
+        if not is_linkable and fetch_site not in ("same-origin", "none"):
             raise Refused("the request comes from another web page", why=f"Sec-Fetch-Site is {fetch_site!r:.20}")
 
     async def _answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if request.path in _PUBLIC or request.path.startswith(("/static/", "/docs/")):
+        if request.path in _PUBLIC or request.path.startswith("/static/") or manual.is_for_manual(request):
             return await handler(request)
         if request.match_info.http_exception and request.path.endswith("/"):
             mend = "a proxy must remove its sub-path: end nginx's proxy_pass with a slash, or use Caddy's handle_path"
@@ -491,14 +491,6 @@ def _requester(session: Session, role: Role, account: str) -> Requester:
     key_id = session.admin if role == "admin" else b""
     name = ", ".join(filter(None, (account and f"account {account!r:.80}", session.link_of)))
     return Requester(name if name or key_id else session.title, key_id, role == "admin", session.dataset)
-
-
-def _manual() -> web.AbstractRouteDef:
-    async def missing(_: web.Request) -> web.Response:
-        mend = "run `make docs` in the checkout and restart the site, or install the Debian package"
-        return _error(404, "the manual is not installed", why=f"{MANUAL} is missing", mend=mend)
-
-    return web.static("/docs", MANUAL) if MANUAL.is_dir() else web.get("/docs/{file:.*}", missing)
 
 
 def _error(status: int, what: str, why: str = "", mend: str = "") -> web.Response:

@@ -191,9 +191,7 @@ async def test_two_browsers_can_download_the_same_at_once() -> None:
         assert [await response.text() for response in answers] == ["whole"] * 3
 
 
-async def test_the_page_has_its_files_and_a_strict_policy(tmp_path, monkeypatch) -> None:
-    (tmp_path / "index.html").touch()  # the manual has tests of its own, and need not be built
-    monkeypatch.setattr(server, "MANUAL", tmp_path)
+async def test_the_page_has_its_files_and_a_strict_policy() -> None:
     async with opened(Site()) as (browser, _):
         page = await browser.get("/")
         text = await page.text()
