@@ -82,6 +82,8 @@ class Capability(IntEnum):
     # Release 0.6
     STREAMS_BLOBS = 28
     """It sends runs of a blob's chunks over a connection of their own."""
+    LIVE_REQUESTS = 29
+    """It answers ``live-requests``."""
 
 
 OWN_LEVEL: Final = int(max(Capability))

@@ -21,6 +21,10 @@ WHOLE_SITE: Final = ""
 """Stands for all models together; no model has this name."""
 POINTS_MAX: Final = 256
 """Points of one curve; a plot has no room for more."""
+LIVE_STEP_S, LIVE_STEPS = 10, 30
+"""The last five minutes, in the steps in which an idle gateway reports."""
+LIVE_MODELS_MAX: Final = 20
+"""Models of one site with figures of their own. With them, an answer has a few kilobytes."""
 
 Amount = Annotated[int, Range(0, 1 << 53)]
 Count = Annotated[int, Range(0, 1 << 36)]
@@ -133,3 +137,23 @@ class Curve(Struct):
     """Its wall clock, Unix time."""
     points: Annotated[tuple[tuple[Amount, Point], ...], AtMost(POINTS_MAX)]
     """Each with the start of its step by that clock. Steps in which the site did not run are missing."""
+
+
+class LiveModel(Struct):
+    """The requests for all versions of a model in a ``LiveCurve``."""
+
+    name: Annotated[str, AtMost(256)]
+    requests: Requests
+    counts: Annotated[tuple[Count, ...], AtMost(LIVE_STEPS)]
+    """Their number in each step."""
+
+
+class LiveCurve(Struct):
+    """A site's answer to the question ``live-requests``: those of its own applications, in steps of ``LIVE_STEP_S``."""
+
+    steps: Annotated[tuple[tuple[Amount, Requests], ...], AtMost(LIVE_STEPS)]
+    """The oldest first, each with the milliseconds in which requests were counted. The last one is the present, so the
+    clocks of sites need not agree."""
+    models: Annotated[tuple[LiveModel, ...], AtMost(LIVE_MODELS_MAX)]
+    """The busiest."""
+    has_more_models: bool = False

@@ -88,7 +88,7 @@ class HistoryRequest(TypedDict):
 
 
 class History(TypedDict):
-    """A packed ``history_points.Curve`` in base64."""
+    """A packed ``history_points.Curve`` or ``LiveCurve`` in base64."""
 
     curve: str
     is_withheld: NotRequired[bool]

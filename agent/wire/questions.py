@@ -67,6 +67,7 @@ UNDRAIN = Question("undrain", types.Nothing, Draining, "admins", "no data", _SIN
 RELOAD = Question("reload", types.Nothing, types.Reloaded, "admins", "no data", _SINCE_0_2, is_audited=True)
 RESTART = Question("restart", types.RestartRequest, types.Restarting, "admins", "no data", _SINCE_0_2, is_audited=True)
 HISTORY = Question("history", types.HistoryRequest, types.History, "members", "itemized", _SINCE_0_2)
+LIVE_REQUESTS = Question("live-requests", types.Nothing, types.History, "members", "itemized", Capability.LIVE_REQUESTS)
 SITE_MOVE = Question("move", types.MoveRequest, MoveEffects, "members", "itemized", _SINCE_0_3)
 HOLDINGS = Question("holdings", types.HoldingsRequest, SiteHoldings, "members", "itemized", _SINCE_0_4)
 LAST_BACKUP = Question("last-backup", types.AbsentSites, LastBackup, "members", "open to members", Capability.RECOVERY)

@@ -32,5 +32,6 @@ async def check_layout(browser, file):
     await browser.picture(file)
     if not await browser.run("'axe' in window"):
         await browser.run(f"{AXE['OUT'].read_text()}; 0")
-    assert await browser.run("axe.run({resultTypes: ['violations']}).then((found) => found.violations)") == []
+    found = await browser.run("axe.run({resultTypes: ['violations']}).then((found) => found.violations)")
+    assert not found, [(one["id"], one["nodes"][0]["html"], one["nodes"][0]["failureSummary"]) for one in found]
     assert await browser.run("document.documentElement.scrollWidth <= document.documentElement.clientWidth")

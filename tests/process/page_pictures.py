@@ -1,11 +1,11 @@
 """Makes the manual's pictures of the web UI, ``docs/pictures``, from eight real sites on this machine.
 
-python tests/process/page_pictures.py [--minutes 60] [--folder DIR]
+python tests/process/page_pictures.py [--minutes 60] [--folder DIR] [--network 127.0.98]
 
 The sites serve three models to a client for so long, and train once. A folder keeps them and their histories for the
 next run. The upgrade is one of eight further sites, to a package that has the same code under another number.
-``shops.webp`` is not made here: it is the first screen during ``examples/shops``. Nor are ``attention.webp`` and
-``device.webp``: they show ``examples/factory`` after its third week, with one more failing reading at each plant.
+``attention.webp`` and ``device.webp`` are not made here: they show ``examples/factory`` after its third week, with one
+more failing reading at each plant.
 """
 
 import argparse
@@ -77,6 +77,8 @@ learning_rate = 0.1
 sites_min = 3
 """
 VIEWS = {
+    "overview": ("overview", ".overview:has(.mark) .area-chart"),
+    "sites": ("sites", ".site-picture .mark"),
     "history": ("history", ".curves path.series"),
     "models": ("models", ".models-table tbody tr"),
     "training": ("training/{job}", ".rounds"),
@@ -93,8 +95,8 @@ def public_key(file: Path) -> str:
     return key.public_key().public_bytes_raw().hex()
 
 
-def make_sites(folder: Path) -> list[Daemon]:
-    sites = [Daemon(folder, name, host=f"127.0.98.{n}") for n, name in enumerate(PLACES, 1)]
+def make_sites(folder: Path, network: str) -> list[Daemon]:
+    sites = [Daemon(folder, name, host=f"{network}.{n}") for n, name in enumerate(PLACES, 1)]
     places = [f"{name}={north},{east}" for name, (_, north, east) in PLACES.items()]
     reviewers = [f"{name}={public_key(folder / name)}" for name in REVIEWERS]
     for part, site in enumerate(sites):
@@ -193,7 +195,7 @@ async def take_pictures(hub: Daemon, views: dict[str, tuple[str, str]], **ids: s
         try:
             await browser.show(*SIZE)
             await browser.go(hub.json("ui")["url"])
-            await browser.until("!!document.querySelector('.mark')")
+            await browser.until("!!document.querySelector('.overview')")
             for name, (address, drawn) in views.items():
                 await browser.run(f"location.hash = '#/{address.format(**ids)}'")
                 await browser.until(f"!!document.querySelector('{drawn}')")
@@ -246,11 +248,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--folder", type=Path)
+    parser.add_argument("--network", default="127.0.98", help="the first three numbers of the sites' addresses")
     args = parser.parse_args()
     Daemon.program = ()
     with contextlib.nullcontext(args.folder) if args.folder else scratch() as folder:
         folder.mkdir(exist_ok=True)
-        sites = make_sites(folder)
+        sites = make_sites(folder, args.network)
         with running(*sites):
             start_together(*sites)
             job = deploy_and_train(sites)

@@ -46,7 +46,7 @@ interface TableOptions<Row> {
   key: (row: Row) => unknown;
   open?: (row: Row) => unknown;
   sortBy?: number;
-  empty?: string;
+  empty?: string | HTMLElement;
 }
 
 /** Its result. A variable of this type gives the rows their type in all columns. */

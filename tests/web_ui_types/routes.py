@@ -28,6 +28,7 @@ from agent.features.web_ui.logic.answers import (
 )
 from agent.features.web_ui.logic.model_answers import DeploymentDraft, FleetRequests, ModelDetails, ModelOverview
 from agent.features.web_ui.logic.site_answers import SiteDetails, SiteNames, SitePage, UpgradeAtSite, UpgradePage
+from agent.features.web_ui.logic.traffic_answers import FleetTraffic
 from agent.foundation.fleet_answers import SiteLine
 from agent.wire import questions
 from agent.wire.answers.application_tokens import TokenList
@@ -103,6 +104,7 @@ ROUTES: dict[str, object] = {
     "GET /data/site-names": SiteNames,
     "GET /data/sites": SitePage,
     "GET /data/sites/{name}": SiteDetails,
+    "GET /data/traffic": FleetTraffic | HistoryProgress,
     "GET /data/unused-views": UnusedViews,
     "GET /data/upgrade": UpgradePage,
     "GET /data/upgrade/release": UpgradeAtSite,

@@ -10,7 +10,7 @@ from agent.daemon.enrolment.issuer import EnrolmentIssuer
 from agent.daemon.trust.join_server import JoinServer
 from agent.logic.site.site_events_and_effects import MeshLeft
 
-VIEWS = [View("add", "Add a site", "enrolment.js", position=90)]
+VIEWS = [View("add", "Add a site", "enrolment.js", position=61)]
 
 
 @dataclass(kw_only=True, eq=False, repr=False)

@@ -30,7 +30,7 @@ from agent.wire.membership_records import Endpoint
 if TYPE_CHECKING:
     from agent.drivers.mesh.mdns import Mdns
 
-VIEWS = [View("sites", "Sites", "sites.js", "viewer", position=10)]
+VIEWS = [View("sites", "Sites", "sites.js", "viewer", position=60)]
 
 
 class Admission(Protocol):

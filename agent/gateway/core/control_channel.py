@@ -100,6 +100,8 @@ AUDIT_TIMEOUT_S = 5.0
 RECORDS_EVERY_S = 0.05
 """The journal's records go to the control process together, so that it wakes up once for all of them."""
 TRAFFIC_EVERY_S = 1.0
+BUSY_HISTORY_S = 2.0
+"""A request that has ended is reported within this time, so that the web UI shows it soon."""
 MODELS_EVERY_S = 10.0
 """The resolution of the plots on the page."""
 METRICS_TIMEOUT_S = 0.25
@@ -155,6 +157,7 @@ class ControlChannel:
         self._loop = asyncio.get_running_loop()
         self._late_timer: asyncio.TimerHandle | None = None
         self._records_timer: asyncio.TimerHandle | None = None
+        self._history_timer: asyncio.TimerHandle | None = None
         self._is_disk_late = False
         """Whether the last audit entry was not written in time."""
         self._journal = None if audit_journal is None else AuditJournal(audit_journal)
@@ -607,15 +610,21 @@ class ControlChannel:
     async def keep_reporting_history(self) -> None:
         """Send the requests for the site's history, until cancelled."""
         self._state.history.on_new_label = self.report_history
+        self._state.history.on_first_request = self._report_history_soon
         while True:
             await sleep_until_tick(MODELS_EVERY_S)
             self.report_history()
+
+    def _report_history_soon(self) -> None:
+        self._history_timer = self._loop.call_later(BUSY_HISTORY_S, self.report_history)
 
     def report_history(self) -> None:
         """Report the requests since the last report.
 
         If a report is lost, the time that it covers is lost with it, so rates stay correct.
         """
+        if self._history_timer is not None:
+            self._history_timer.cancel()
         with contextlib.suppress(Busy, Unreachable):
             self._channel.post(FROM_GATEWAY.pack(self._state.history.take(monotonic_s())))
 

@@ -18,6 +18,9 @@ class RequestReports:
         self._known_labels: set[tuple[str, ...]] = set()
         self.on_new_label: Callable[[], None] = lambda: None
         """Reports at once, so that the control process knows a label before any count or log record that it binds."""
+        self.on_first_request: Callable[[], None] = lambda: None
+        """Called for the first request that ends after a report."""
+        self._has_requests = False
 
     def note_label(self, label: tuple[str, ...]) -> None:
         """Note the residency of a request that is about to be run or forwarded."""
@@ -35,10 +38,14 @@ class RequestReports:
     def note(self, model: str, status: int, took_s: float, *, is_received: bool = False) -> None:
         """Count a request for ``model``, or for ``WHOLE_SITE``."""
         self._counter.note(model, status, took_s, is_received=is_received)
+        if not self._has_requests:
+            self._has_requests = True
+            self.on_first_request()
 
     def take(self, now: float) -> RequestsEnded:
         """Return what was noted since the last call."""
         took_s, self._since = now - self._since, now
+        self._has_requests = False
         models = tuple(self._counter.take())
         origins, self._origins = self._origins, {}
         self._known_labels = {*origins}

@@ -93,8 +93,10 @@ async def test_sites_open_by_mouse_and_keyboard(browser: Chromium, page: Simulat
     link = page.access.make_link(asyncio.get_running_loop().time())
     write_redirect(f"{page.url}#link={link}", page.folder / "link.html")
     await browser.go((page.folder / "link.html").as_uri())
-    await browser.until(ALL_MARKS)
+    await browser.until("!!document.querySelector('.overview')")
     assert await browser.run("location.hash") == ""
+    await browser.click(".small-map")
+    await browser.until(f"!!document.querySelector('.view.sites') && {ALL_MARKS}")
     await browser.click("[aria-label^='shop-berlin-1:'] path")
     await browser.until("document.querySelector('.site-details h2')?.innerText === 'shop-berlin-1'")
     await browser.until("document.querySelector('.facts').innerText.includes('jetson-orin')")
@@ -648,6 +650,7 @@ async def test_nothing_on_the_page_is_a_barrier(browser: Chromium, page: Simulat
     await browser.run(f"{fetch['OUT'].read_text()}; 0")
     for view, picture, sign in (
         (
+            ("overview", "", ".overview:has(.mark[transform]) .area-chart"),
             ("sites", "table", ".site-picture td"),
             ("models/model-11", "", ".preview"),
             ("sites/hub-berlin-3", "map", ".site-details dd"),
@@ -657,7 +660,8 @@ async def test_nothing_on_the_page_is_a_barrier(browser: Chromium, page: Simulat
         )
         if is_dark
         else (
-            ("sites", "map", ".mark[transform]"),
+            ("overview", "", ".overview:has(.mark[transform]) .area-chart"),
+            ("sites", "map", ".site-picture .mark[transform]"),
             ("models", "", ".models-table td"),
             ("sites/hub-berlin-3", "latency", ".view:has(.mark[transform]) dd"),
             ("flows", "", ".band"),
@@ -684,7 +688,7 @@ async def test_a_view_says_that_it_is_loading(browser: Chromium, page: Simulated
         "window.fetch = (path, more) => path.startsWith('static') ? real(path) : held.then(() => real(path, more));"
         f"location.hash = '#/{view}' }}"
     )
-    await browser.until(f"!!document.querySelector('.{view} svg') && main.innerText.includes('Loading')")
+    await browser.until(f"!!document.querySelector('.view.{view}') && main.innerText.includes('Loading')")
     assert not await browser.run("/Nothing was sent|are healthy/.test(main.innerText)")
     await browser.run("answer()")
     await browser.until("!main.innerText.includes('Loading')")
@@ -778,3 +782,59 @@ async def test_a_phone_s_menu_opens_and_closes_by_keyboard(browser, page):
     assert await browser.run("document.activeElement === menu && !views.checkVisibility()")
     await browser.press("Enter", "Tab", "Tab", "Enter")
     await browser.until("document.activeElement === main && !views.checkVisibility()")
+
+
+@with_few_sites
+async def test_the_map_appears_only_if_sites_have_locations(browser, page):
+    for row in page.sites.rows:
+        row |= {"region": "workshop", "jurisdiction": "local"}
+    await page.open("sites")
+    await browser.until("document.querySelectorAll('.site-picture tbody tr').length === 12")
+    assert "Map" not in await browser.run("document.querySelector('[aria-label=View]').innerText")
+    await browser.run("location.hash = '#/overview'")
+    await browser.until("main.innerText.includes('12 in 1 region')")
+    assert await browser.run("document.querySelector('.small-map').hidden")
+    page.sites.rows[0]["jurisdiction"] = "DE"
+    page.tell("/data/sites")
+    await browser.until("document.querySelectorAll('.small-map .mark[transform]').length === 1")
+
+
+async def test_the_overview_of_a_large_fleet_is_short_and_counts_what_it_leaves_out(browser, page):
+    await page.show_fleet(LargeFleet(1001))
+    await page.open("overview")
+    await browser.until("document.querySelectorAll('.small-map .mark[transform]').length === 16")
+    await browser.until("!!document.querySelector('.area-chart') && !!document.querySelector('.overview td')")
+    assert await browser.run("document.querySelectorAll('.overview tbody tr').length") == 8
+    text = await browser.run("main.innerText")
+    assert "8 of 20" in text
+    assert "No known problem, but no report from" in text
+
+
+async def test_the_overview_lists_the_worst_problems_and_counts_the_others(browser, page):
+    for row in page.sites.rows[1:21]:
+        row["status"] = "dead"
+    await page.open("overview")
+    await browser.until("main.innerText.includes('more, which Sites and Models list')")
+    await browser.until("main.innerText.includes('Not counted: ')")
+    assert await browser.run("document.querySelectorAll('.problems li .bad').length") == 5
+
+
+@with_few_sites
+async def test_a_file_that_several_logs_have_counts_once(browser, page):
+    await page.open("training")
+    found = await browser.run(
+        """import("/static/flow_logs.js").then(({ together }) => {
+          const log = (name, sizes, more = {}) => {
+            const bytes = Object.values(sizes).reduce((a, b) => a + b);
+            const flow = { kind: "blob", what: "m:1", label: [], site: "c", is_within: true, entries: 2, bytes };
+            const files = Object.entries(sizes).map(([digest, bytes]) => ({ flow: 0, digest, bytes, bin: 0 }));
+            const bins = { since: 1, bin_s: 1, bytes_by_bin: [bytes], refused_by_bin: [0] };
+            return { name, flows: [flow], files, refused: [], failed: [], ...bins, ...more };
+          };
+          return [[log("a", { x: 900, y: 5 }), log("b", { x: 900 })], [log("a", { x: 9 }), log("b", { x: 9 }, { files: undefined })]]
+            .map(together)
+            .map((all) => [all.flows.map((row) => [row.from, row.entries, row.bytes]), all.bytes_by_bin.reduce((a, b) => a + b), all.isUpperBound]);
+        })"""  # noqa: E501 - embedded source keeps its own lines
+    )
+    assert found[0] == [[["a", 1, 5], ["a, b", 3, 900]], 905, False]
+    assert found[1] == [[["a", 2, 9], ["b", 2, 9]], 18, True], "an older site names no files"

@@ -61,7 +61,7 @@ async def test_an_admin_uses_the_page_over_tls_under_a_sub_path(name, hub, brows
     with proxy(name, hub.host, tmp_path):
         await browser.go(URL)
         await browser.choose_file("#key", next(hub.folder.rglob("admin.key")))
-        await browser.until("!!document.querySelector('.mark[transform]')")
+        await browser.until("!!document.querySelector('.overview .site-counts li')")
         (cookie,) = (await browser.call("Network.getCookies"))["cookies"]
         assert (cookie["path"], cookie["secure"]) == ("/atoll/", True)
         await browser.run("window.events = new EventSource('events'); 0")

@@ -114,7 +114,7 @@ async def test_the_first_screen_names_the_failing_machine_and_tells_it_from_dead
     assert fault == "room-2 at plantSensor fault It sends no value for amps. Check that sensor."
     borders = "[...document.querySelectorAll('.attention li')].map((item) => getComputedStyle(item).borderTopStyle)"
     assert await browser.run(borders) == ["solid", "dashed", "dashed"]
-    await browser.until("document.querySelector('.mark') !== null")
+    await browser.until("!!document.querySelector('.site-counts li')")
     await check_layout(browser, tmp_path / "first.png")
     await browser.show(390, 760, is_dark=True)
     assert await browser.run("document.querySelector('.attention li').getBoundingClientRect().bottom < innerHeight")

@@ -178,7 +178,7 @@ async def test_the_first_screen_says_what_the_fleet_is_doing_and_a_panel_shows_t
     await browser.go(sites[0].json("ui", "--read-only")["url"])
     await shows(browser, "ready at 1 site")
     await browser.until("/today \\d+ in.* failing/.test(document.querySelector('[data-activity=streams]').innerText)")
-    await browser.until("/failing streams?: .*visitors/.test(document.querySelector('.in-trouble').innerText)")
+    await browser.until("/failing streams?: .*visitors/.test(document.querySelector('.problems').innerText)")
     await check_layout(browser, tmp_path / "first.png")
     await browser.run("location.hash = '#/sites/boston'")
     await shows(browser, "visitors: failing")

@@ -175,7 +175,7 @@ class Fleet:
                     await browser.show(1280, 900)
                     await browser.go(URL)
                     await browser.choose_file("#key", self.folder / "ben.key")
-                    await browser.until("!!document.querySelector('.mark[transform]')")
+                    await browser.until("!!document.querySelector('.overview .site-counts li')")
                     await act(browser, f"#/sites/{site}", action, **fields)
                 finally:
                     await browser.close()

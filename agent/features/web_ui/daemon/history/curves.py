@@ -5,7 +5,8 @@ from collections.abc import Callable, Mapping
 from functools import reduce
 
 from agent.features.web_ui.drivers.history_file import Period
-from agent.features.web_ui.logic.answers import CurveMetrics, RequestSums, SiteSums, SiteTotal
+from agent.features.web_ui.logic.answers import CurveMetrics, SiteSums, SiteTotal
+from agent.features.web_ui.logic.traffic_sums import UNKNOWN_REQUESTS, shorten, sum_up
 from agent.wire.history_points import NO_REQUESTS, Curve, Point, Requests, highest
 
 RATE_MS_MIN = 5000
@@ -15,7 +16,6 @@ CLOCK_OFF_S = 60
 REPORTED_S = 25
 """This long after a step has begun, every running site has a point in it. Earlier, a sum would show a dip."""
 
-_WITHHELD = RequestSums(requests=None, failed=None, rejected=None, p50_ms=None, p99_ms=None)
 _Figure = Callable[[Point], float | None]
 
 
@@ -84,7 +84,7 @@ class Curves:
         own = reduce(Requests.plus, (sample.own for sample in points.values()), NO_REQUESTS)
         received = sum(sample.received.count for sample in points.values())
         site = SiteSums(name=name, clock_ahead_s=ahead_s, received=None if is_withheld else received)
-        self._totals.append(SiteTotal.merge(site, _WITHHELD if is_withheld else _sums(own)))
+        self._totals.append(SiteTotal.merge(site, UNKNOWN_REQUESTS if is_withheld else sum_up(own)))
 
     def result(self) -> CurveMetrics:
         """The curves, with None where nothing is known."""
@@ -96,21 +96,7 @@ class Curves:
         return CurveMetrics(
             first_at=self._starts[0],
             step_s=self._period.step_s,
-            curves={key: [_short(series.get(at)) for at in shown] for key, series in figures.items()},
-            total=_sums(reduce(Requests.plus, self._own.values(), NO_REQUESTS)),
+            curves={key: [shorten(series.get(at)) for at in shown] for key, series in figures.items()},
+            total=sum_up(reduce(Requests.plus, self._own.values(), NO_REQUESTS)),
             by_site=sorted(self._totals, key=lambda row: row.name),
         )
-
-
-def _sums(requests: Requests) -> RequestSums:
-    return RequestSums(
-        requests=requests.count,
-        failed=requests.failed,
-        rejected=requests.rejected,
-        p50_ms=_short(requests.percentile_ms(50)),
-        p99_ms=_short(requests.percentile_ms(99)),
-    )
-
-
-def _short(value: float | None) -> float | None:
-    return None if value is None else float(f"{value:.4g}")

@@ -8,12 +8,16 @@ from agent.daemon.core.holdings import always
 from agent.daemon.hardware.feature import HardwareFeature
 from agent.daemon.mesh.feature import MeshFeature
 from agent.daemon.models.feature import ModelsFeature
+from agent.features.web_ui.daemon.history.live_history import LiveHistory
 from agent.features.web_ui.daemon.history.machine_readings import Reading, read_machine
 from agent.features.web_ui.daemon.history.site_history import SiteHistory
 from agent.features.web_ui.drivers.history_file import HistoryFile
 from agent.wire import questions
 
-VIEWS = [View("history", "History", "history.js", "viewer", position=30)]
+VIEWS = [
+    View("overview", "Overview", "overview.js", "viewer", position=0, group=""),
+    View("history", "History", "history.js", "viewer", position=62),
+]
 
 
 async def wire_history(core: Core) -> Feature:
@@ -22,7 +26,8 @@ async def wire_history(core: Core) -> Feature:
     sensors = core.get_feature(HardwareFeature).sensors
     history = SiteHistory(HistoryFile(core.settings.history_path, core.site.me), origins=core.input_origins)
     core.lifecycle.close_later(history.close)
-    core.get_feature(ModelsFeature).inference.on_requests.append(history.requests_ended)
+    live = LiveHistory(origins=core.input_origins)
+    core.get_feature(ModelsFeature).inference.on_requests += [history.requests_ended, live.requests_ended]
 
     def read() -> Reading:
         return read_machine(traffic.read, core.site.swim.load, sensors.temperature_c)
@@ -30,7 +35,7 @@ async def wire_history(core: Core) -> Feature:
     return Feature(
         holdings={HISTORY: always},
         views=VIEWS,
-        questions=[answer_with(questions.HISTORY, history.answer)],
+        questions=[answer_with(questions.HISTORY, history.answer), answer_with(questions.LIVE_REQUESTS, live.answer)],
         checks=[no_data(lambda: [history.check()])],
         tasks=[lambda: history.follow_machine(read), history.keep_writing],
     )

@@ -132,7 +132,9 @@ class PageHistory:
             asked=len(asked),
             sites=sorted(names),
             models=sorted(self._models()),
-            missing=[MissingSite(name=name, why=_why(error)) for name, error in sorted(found.failures.items())],
+            missing=[
+                MissingSite(name=name, why=explain_missing(error)) for name, error in sorted(found.failures.items())
+            ],
             unanswered=found.list_unanswered(),
         )
         kept.body = orjson.dumps(FleetHistory.merge(curves.result(), sites))
@@ -147,7 +149,8 @@ def _curve(reply: History) -> Curve:
         raise Malformed("no curve in base64") from None
 
 
-def _why(error: AtollError) -> str:
+def explain_missing(error: AtollError) -> str:
+    """Say why a site's curve is missing."""
     if isinstance(error, Unreachable):
         return f"it is offline: {error.why}"
     if isinstance(error, Malformed):

@@ -9,6 +9,7 @@ from agent.daemon.jobs.feature import JobsFeature
 from agent.daemon.models.feature import ModelsFeature
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.storage.catalog_listing import AdminCatalog
+from agent.wire.questions import LIVE_REQUESTS, NOTHING
 
 
 def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: ModelsFeature) -> list[web.RouteDef]:
@@ -16,21 +17,32 @@ def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: Mod
     from agent.daemon.models.gateway_proxy import Gateway  # noqa: PLC0415
     from agent.features.web_ui.daemon.page import commands, flows, history, model_playground, models, training  # noqa: PLC0415
     from agent.features.web_ui.daemon.page.model_views import PageModels  # noqa: PLC0415
+    from agent.features.web_ui.daemon.page.traffic import PageTraffic  # noqa: PLC0415
 
     site, applications = core.site, serving.applications
     catalog = AdminCatalog(site.catalog, core.store, site.trust.admin_names)
     gateway = Gateway.listening_at(serving.http, applications.certificate)
+
+    def list_sites() -> set[str]:
+        members = {name_of(site, site_id) for site_id in (site.me, *site.swim.members())}
+        return members | {identity.claims.name for identity, _ in core.away()}
+
+    def is_metered() -> bool:
+        return site.swim.record.is_metered or any(member.record.is_metered for member in site.swim.members().values())
+
     curves = history.PageHistory(
-        core.questions.ask,
-        lambda: (
-            {name_of(site, site_id) for site_id in (site.me, *site.swim.members())}
-            | {identity.claims.name for identity, _ in core.away()}
-        ),
-        lambda: {name for name, _ in site.versions.all_versions()},
+        core.questions.ask, list_sites, lambda: {name for name, _ in site.versions.all_versions()}
+    )
+    traffic = PageTraffic(
+        lambda name: core.questions.ask(name, LIVE_REQUESTS, NOTHING),
+        lambda: site.identity.claims.name,
+        list_sites,
+        is_metered,
     )
     return [
         *commands.PageCommands(core.settings.admin_socket, core.settings.identity_dir / "admin.key").routes(),
         *curves.routes(),
+        *traffic.routes(),
         *models.routes(PageModels(site, serving.admin, AdminRollouts(site), catalog, serving.requests)),
         *model_playground.routes(gateway, applications.for_page),
         *training.routes(jobs.jobs.job, site.catalog, jobs.results),

@@ -2,7 +2,7 @@
 
 import { fromBase64 } from "./admin_key.js";
 import { changesIn, compared, hasInvisible, linesOf, listing, visible } from "./code_text.js";
-import { badge, bytes, choice, element, explanation, instant, mountItems, plural, setChildren, setFacts, setText, table, unansweredText } from "./elements.js";
+import { badge, bytes, choice, element, explanation, instant, mountItems, nextStep, plural, setChildren, setFacts, setText, table, unansweredText } from "./elements.js";
 
 const SHORT = 12;
 const NAMED_MAX = 8;
@@ -39,7 +39,7 @@ function showAll(place, site) {
     caption: "Code of jobs and models",
     key: (row) => row.digest,
     open: (row) => site.show(row.digest),
-    empty: "No job or model has code of its own.",
+    empty: nextStep({ title: "No code to review", text: "The code of training jobs and Python models appears here, for reviewers to read and sign.", guide: "compliance/approvals" }),
     sortBy: 4,
     columns: [
       { title: "Digest", value: (row) => row.digest.slice(0, SHORT) },

@@ -1,4 +1,4 @@
-// The top of the first screen: which devices need attention. Everybody gets their numbers, and admins their names.
+// The top of the overview: which devices need attention. Everybody gets their numbers, and admins their names.
 
 import { TROUBLES, deviceItem, stateBadge, stateKind } from "./device_states.js";
 import { byName, element, explanation, number, plural, setChildren, setText, unansweredText } from "./elements.js";

@@ -109,6 +109,16 @@ export function badge(kind, text) {
   return element("span", { class: `badge ${kind}` }, text);
 }
 
+/**
+ * What an empty page shows: what would be here, and the next step. That is a `command` to run, a `link` as [text, address]
+ * for admins, or both; `guide` is a page of the manual, such as "train/index".
+ * @param {{title: string, text: string, command?: string, link?: string[], guide: string}} step
+ */
+export function nextStep({ title, text, command, link, guide }) {
+  const links = [link && element("a", { class: "button primary for-admins", href: link[1] }, link[0]), element("a", { href: `docs/${guide}.html`, target: "_blank" }, "Read the guide")];
+  return element("div", { class: "empty next-step", hidden: true }, element("h2", {}, title), element("p", {}, text), command && element("code", {}, command), element("div", { class: "bar" }, links));
+}
+
 const touched = matchMedia("(pointer: coarse)");
 const LOOKING_MS = 3_000;
 let shownAt = 0;
@@ -203,7 +213,7 @@ export const day = (seconds) => local(seconds, DAY);
 /**
  * A table whose rows are updated in place. Columns: {title, value(row), show(row)?, numeric?}; `value` sorts, `show`
  * returns text or an element (default: the value). `key(row)` identifies a row; `open(row)` is called for a click on its
- * first cell, which then is a button. `empty` is shown instead of no rows.
+ * first cell, which then is a button. `empty` is shown instead of no rows: a text, or a `nextStep`, which replaces the headings too.
  *
  * `update(rows, isAsked)`: unless a person has asked for other rows, they keep their places while somebody may aim at one.
  * @template [Row=any]
@@ -230,7 +240,7 @@ export function table({ caption, columns, key, open, sortBy = 0, empty = "" }) {
     element("thead", {}, element("tr", {}, heads)),
     body,
   );
-  const nothing = element("p", { class: "empty", hidden: true }, empty);
+  const nothing = typeof empty === "string" ? element("p", { class: "empty", hidden: true }, empty) : empty;
 
   // Rows that kept their places follow now; the next news may be far off.
   for (const name of ["pointerleave", "focusout"]) whole.addEventListener(name, () => setTimeout(draw));
@@ -288,6 +298,7 @@ export function table({ caption, columns, key, open, sortBy = 0, empty = "" }) {
       known.delete(id);
     }
     nothing.hidden = !empty || shown.length > 0;
+    whole.hidden = nothing === empty && !nothing.hidden;
   }
 
   return {

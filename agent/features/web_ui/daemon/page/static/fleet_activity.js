@@ -1,41 +1,32 @@
-// What the fleet is doing, below the map: its models, its streams with today's totals, and its jobs. Trouble comes first.
+// The overview's cards of streams, with today's totals, and of jobs. Trouble comes first.
 
 import { grouped, total } from "./count_charts.js";
 import { hasSensorFault } from "./device_states.js";
 import { badge, byName, element, explanation, inPlace, number, plural, setChildren, setText } from "./elements.js";
 import { ENDED, KINDS as JOB_KINDS, measured } from "./training.js";
 
-const LISTED_MAX = 4; // in each card, so that the map keeps its room
+const LISTED_MAX = 5; // in each card; its view has the others
 const URGENCY = ["bad", "warning", "good", "off"];
 
 /** `update(items)` takes {name, kind, text, href}. */
-function card(title, view, none) {
+function card(title, view) {
   const [list, note] = [element("ul"), element("span", { class: "hint" })];
   const heading = element("div", { class: "bar" }, element("h2", {}, element("a", { href: `#/${view}` }, title)), note);
   let shown = [];
   const line = (item) => element("li", {}, element("a", { href: item.href }, badge(item.kind, item.name)), element("span", { title: item.text }, item.text));
+  const panel = element("section", { class: "panel activity", "data-activity": view, hidden: true }, heading, list);
   return {
-    element: element("section", { class: "panel", "data-activity": view }, heading, list),
-    fail: (error) => setText(note, explanation(error)),
+    element: panel,
+    fail: (error) => ((panel.hidden = false), setText(note, explanation(error))),
     update(items, remark = "") {
       const byUrgency = items.sort((a, b) => URGENCY.indexOf(a.kind) - URGENCY.indexOf(b.kind) || byName(a.name, b.name));
       const named = new Map(byUrgency.map((item) => [item.name, item]));
       shown = inPlace(shown, [...named.keys()], list).filter((name) => named.has(name)).slice(0, LISTED_MAX);
-      setChildren(list, items.length ? shown.map((name) => line(named.get(name))) : [element("li", { class: "hint" }, none)]);
+      setChildren(list, shown.map((name) => line(named.get(name))));
+      panel.hidden = !items.length;
       setText(note, [items.length > LISTED_MAX && `${LISTED_MAX} of ${number(items.length)}`, remark].filter(Boolean).join("; "));
     },
   };
-}
-
-/** @param {Api.ModelOverview} overview */
-function modelItems({ models, sites, unit }) {
-  return [...grouped(models.filter((model) => !model.is_retired), (model) => model.name)].map(([name, versions]) => {
-    const count = (letter) => sites.filter((_, index) => versions.some((version) => version.sites[index] === letter)).length;
-    const [ready, refused, loading, failing] = [..."rxlf"].map(count);
-    const text = [ready ? `ready at ${plural(ready, unit ?? "site")}` : "ready nowhere", loading && `loading at ${loading}`, refused && `refused at ${refused}`, failing && `failing at ${failing}`];
-    const kind = refused || failing ? (ready ? "warning" : "bad") : ready ? "good" : "off";
-    return { name, kind, text: text.filter(Boolean).join(", "), href: `#/models/${encodeURIComponent(name)}` };
-  });
 }
 
 /**
@@ -77,15 +68,30 @@ function jobItem(job) {
   return { name: job.id, kind: isOver ? "off" : (JOB_KINDS[job.state] ?? "off"), text: text.filter(Boolean).join(", "), href: `#/training/${encodeURIComponent(job.id)}` };
 }
 
+/** @param {Api.FleetStream[]} streams */
+export const failingBySite = (streams) => grouped(streams.filter((run) => streamState(run) === "failing"), (run) => run.site);
+
 /**
- * Returns the cards, which follow the fleet until the view ends. `onFailing` gets the failing streams by site.
+ * Returns a card that is hidden while there is no job. `onJobs` gets them.
+ * @param {Site} site
+ * @param {(jobs: Api.JobRow[]) => void} onJobs
+ */
+export function jobsCard(site, onJobs) {
+  const jobs = card("Jobs", "training");
+  site.follow("/1/jobs", (answer, error) => {
+    if (!answer) return jobs.fail(error);
+    onJobs(answer.jobs);
+    return jobs.update(answer.jobs.map(jobItem));
+  });
+  return jobs.element;
+}
+
+/**
+ * The same for streams. `onFailing` gets the failing ones by site.
  * @param {Site} site
  */
-export function fleetActivity(site, onFailing) {
-  const [models, streams, jobs] = [card("Models", "models", "None is published."), card("Streams", "streams", "None runs."), card("Jobs", "training", "None was submitted.")];
-  site.follow("/data/models", (answer, error) => (answer ? models.update(modelItems(answer)) : models.fail(error)));
-  site.follow("/1/jobs", (answer, error) => (answer ? jobs.update(answer.jobs.map(jobItem)) : jobs.fail(error)));
-
+export function streamsCard(site, onFailing) {
+  const streams = card("Streams", "streams");
   /** @type {[Api.FleetListing, Api.FleetListing]} */
   let [fleet, counts] = [null, null];
   function showStreams() {
@@ -95,12 +101,12 @@ export function fleetActivity(site, onFailing) {
   site.follow("/1/streams/fleet", (answer, error) => {
     if (!answer?.streams) return streams.fail(error);
     fleet = answer;
-    onFailing(grouped(fleet.streams.filter((run) => streamState(run) === "failing"), (run) => run.site));
+    onFailing(failingBySite(fleet.streams));
     if (!counts && fleet.streams.length) {
       counts = {};
       site.follow("/1/streams/totals?by=day&since=today", (found) => ((counts = found ?? {}), showStreams()));
     }
     return showStreams();
   });
-  return element("div", { class: "activity" }, models.element, streams.element, jobs.element);
+  return streams.element;
 }

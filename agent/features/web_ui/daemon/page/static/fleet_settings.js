@@ -1,7 +1,7 @@
 // Fleet settings: each document of the catalog, how far its waves are, and why a site waits, refuses or went back.
 
 import { openAction } from "./actions.js";
-import { badge, duration, element, explanation, mountItems, plural, searchField, setChildren, setFacts, setText, table, unansweredText, withQuery } from "./elements.js";
+import { badge, duration, element, explanation, mountItems, nextStep, plural, searchField, setChildren, setFacts, setText, table, unansweredText, withQuery } from "./elements.js";
 import { HELD, WAIVER, changeButtons, stageBadge, waves } from "./rollouts.js";
 
 /** @typedef {Api.WaveSite & {wave: number}} SiteRow */
@@ -53,7 +53,7 @@ function showAll(place, site) {
     caption: "Settings resources",
     key: (row) => row.name,
     open: (row) => site.show(row.name),
-    empty: "The catalog has no settings.",
+    empty: nextStep({ title: "No settings for the cluster", text: "To change a setting at many sites in waves, apply a file with a [settings.NAME].", command: "atoll apply FILE", guide: "operate/fleet-settings" }),
     columns: [
       { title: "Resource", value: (row) => row.name },
       { title: "State", value: (row) => stateOf(row)[1], show: (row) => badge(...stateOf(row)) },

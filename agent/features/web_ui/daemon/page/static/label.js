@@ -1,6 +1,6 @@
 // Labels the samples of this site or of another (NAME@SITE), one at a time and by keyboard. The model's answer is the suggestion.
 
-import { badge, choice, element, explanation, instant, mountItems, plural, setChildren, setText, table, withQuery } from "./elements.js";
+import { badge, choice, element, explanation, instant, mountItems, nextStep, plural, setChildren, setText, table, withQuery } from "./elements.js";
 import { boxEditor } from "./label_boxes.js";
 
 /** @typedef {Api.SampleCounts & {name: string}} Dataset */
@@ -43,7 +43,7 @@ function showAll(place, site, other = "") {
     ],
     key: (row) => row.name,
     open: (row) => site.show(row.name),
-    empty: other ? `${other} lets this site label no dataset. Its [remote_access] must name one whose residency allows that.` : "No dataset collects at this site.",
+    empty: other ? `${other} lets this site label no dataset. Its [remote_access] must name one whose residency allows that.` : nextStep({ title: "No dataset collects at this site", text: "Samples appear here for labelling once the site's operator sets collect in [datasets.NAME].", guide: "train/learning" }),
   });
   const problem = element("p", { class: "problem", role: "alert" });
   const name = element("input", { type: "text", id: "label-site", value: other || site.name, required: true, autocapitalize: "none" });

@@ -2,7 +2,7 @@
 // Older sites send no quality, and no metric of a comparison.
 
 import { reviewPanel, sentence } from "./comparison_review.js";
-import { badge, byName, element, explanation, instant, mountItems, number, percent, plural, searchField, setChildren, setFacts, setText, table, unansweredText, withQuery } from "./elements.js";
+import { badge, byName, element, explanation, instant, mountItems, nextStep, number, percent, plural, searchField, setChildren, setFacts, setText, table, unansweredText, withQuery } from "./elements.js";
 import { lineChart } from "./plots.js";
 
 /** @typedef {Api.DatasetLearning & {site: string}} Row */
@@ -172,7 +172,7 @@ function showAll(place, site) {
     caption: "Models that learn",
     key,
     open: (row) => site.show(key(row)),
-    empty: "No dataset collects samples. A site's operator allows it with the setting collect.",
+    empty: nextStep({ title: "No dataset collects samples", text: "Sites can keep samples of their requests, so that a model learns from them. A site's operator allows that with the setting collect in [datasets.NAME].", guide: "train/learning" }),
     sortBy: 1,
     columns: [
       { title: "Site", value: (row) => row.site },

@@ -5,6 +5,7 @@
 // `site` offers:
 //   name                        the site that serves the page
 //   signsHere()                 whether this site's own admin key signs, which somebody at this machine could use anyway
+//   offers(view)                whether the session has the view of this name; a site may lack its feature
 //   isAdmin()                   whether the session may change things; controls of the class for-admins are hidden if not
 //   get(path), post(path, body) a read or a change; both throw a SiteError {message, why, mend}
 //   follow(path, handler)       calls handler(answer, error) now and at each change; returns what ends it
@@ -269,6 +270,7 @@ function siteFor(mine, root) {
     },
     signsHere,
     isAdmin,
+    offers: (name) => views.some((one) => one.name === name),
     get(path) {
       const done = path === latestRead ? undefined : loading();
       latestRead = path;

@@ -217,6 +217,27 @@ export function sparkline(values, label, width = 80, height = 18) {
   );
 }
 
+/**
+ * A chart without axes that fills the width of its place. Each of `lines` has a value for each step, or null for a gap; the
+ * first is shaded. The lower edge is zero, and the upper one the highest value.
+ */
+export function areaChart(lines, label) {
+  const [width, height] = [300, 60];
+  const top = Math.max(...lines.flat(), 0) || 1;
+  const toX = (at) => (width * at) / (lines[0].length - 1);
+  const toY = (value) => height * (1 - value / top);
+  const drawn = lines.map((values) => values.map((value, index) => [index, value]));
+  const runs = path(drawn[0], toX, toY).split("M").slice(1);
+  const area = runs.map((run) => `M${run}V${height}H${parseFloat(run)}z`).join("");
+  const dots = (points) => points.filter(isAlone).map(([at, value]) => `M${toX(at)} ${toY(value)}h0`).join("");
+  return svg(
+    "svg",
+    { class: "area-chart", role: "img", "aria-label": label, viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: "none" },
+    svg("path", { class: "area s0", d: area }),
+    drawn.flatMap((points, index) => [svg("path", { class: `series s${index}`, d: path(points, toX, toY) }), svg("path", { class: `series dots s${index}`, d: dots(points) })]),
+  );
+}
+
 /** A bar that is full at 1; the text beside it tells the figure. */
 export function shareBar(share) {
   const width = Math.max(0, Math.min(1, share || 0)) * 100;

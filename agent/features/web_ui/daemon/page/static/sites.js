@@ -1,23 +1,16 @@
-// The first screen. Below the devices that need attention are all sites: on a map, by latency, and as a table;
+// All sites: on a map if they have locations, by latency, and as a table;
 // beside them those in trouble, or the one that is chosen.
 // Of a large fleet the site sends sums by region and one page of sites, and does the searching.
 
-import { deviceAttention } from "./device_attention.js";
-import { badge, choice, element, explanation, number, percent, plural, searchField, setAttribute, setText, someNames, svg, table, withQuery } from "./elements.js";
-import { fleetActivity } from "./fleet_activity.js";
+import { badge, choice, element, explanation, number, percent, plural, searchField, setAttribute, setText, svg, table, withQuery } from "./elements.js";
+import { failingBySite } from "./fleet_activity.js";
 import { drawRings, farthestOf, neighbours, placeByLatency } from "./latency.js";
 import { plane } from "./plane.js";
 import { connectionOf, heardOf, siteDetails, stateName } from "./site_details.js";
+import { REGION, STATES, TROUBLE, asRow, hasLocations, isByRegion, marks, troubleTable } from "./site_states.js";
 import { MAP_SCALE, drawScale, placeSites, readWorld } from "./world_map.js";
 
-const FILTERS = [
-  ["good", "Healthy"],
-  ["warning", "Attention"],
-  ["bad", "Unreachable"],
-  ["off", "Drained or stopped"],
-];
-const STATES = [...FILTERS, ["unknown", "Unknown"]];
-const TROUBLE = ["bad", "warning", "off", "unknown", "good"]; // what a table begins with
+const FILTERS = STATES.filter(([kind]) => kind !== "unknown");
 const PICTURES = [
   ["map", "Map"],
   ["latency", "Latency"],
@@ -29,36 +22,6 @@ const PICTURES = [
 const LATENCY_SCALE = { fitMax: () => 3, scaleMax: 40, drifts: true };
 const NEIGHBOURS = 3;
 const NONE = "No site matches.";
-const REGION = "region-"; // begins the key of a region's mark
-/** @param {Api.RegionSums} sums */
-const inWords = ({ states }) => STATES.filter(([kind]) => states[kind]).map(([kind, title]) => `${states[kind]} ${title.toLowerCase()}`).join(", ");
-
-/**
- * A region in the shape of a site's row. Among hundreds of sites some are always in trouble.
- * @param {Api.RegionSums} one
- * @returns {Partial<Api.SiteRow>}
- */
-function asRow(one) {
-  const [away, troubled] = [one.states.bad ?? 0, (one.states.bad ?? 0) + (one.states.warning ?? 0)];
-  const kind = 2 * away >= one.sites ? "bad" : 10 * troubled >= one.sites ? "warning" : "good";
-  return { site: REGION + one.region, name: `${one.region} (${one.sites})`, region: one.region, jurisdiction: one.jurisdictions[0], kind, state: inWords(one), causes: [] };
-}
-/** @param {Api.SiteRow} row */
-const reason = (row) => row.causes[0] ?? stateName(row);
-
-/**
- * Failing streams have a line of their own: the site's report may be older, or begin with another cause.
- * @param {Api.SiteRow} row
- * @param {Api.FleetStream[]} failingRuns
- */
-function withTrouble(row, failingRuns) {
-  const streams = [...new Set(failingRuns.map((run) => run.stream))];
-  const lines = [
-    (row.causes.length || !streams.length) && reason(row) + (row.causes.length > 1 ? " (and more)" : ""),
-    streams.length && `${plural(streams.length, "failing stream")}: ${someNames(streams)}`,
-  ];
-  return { ...row, kind: row.kind === "bad" ? "bad" : "warning", lines: lines.filter(Boolean) };
-}
 
 /** @param {Site} site */
 export function mount(root, site) {
@@ -66,7 +29,7 @@ export function mount(root, site) {
   let answer = { sites: [], fleet_problems: [], places: {}, regions: [], counts: {}, total: 0, matching: 0, page: 0, page_size: 1 };
   let [region, page] = ["", 0];
   let [followed, stop] = [null, () => {}];
-  const picture = PICTURES.find(([name]) => name === localStorage.getItem("sites"))?.[0] ?? "map";
+  let picture = PICTURES.find(([name]) => name === localStorage.getItem("sites"))?.[0] ?? "map";
   let wish = null; // the latest for a picture: a map takes a moment
   let shown = null; // {element, update(rows, isAsked), select(key), close()}
   let details = null;
@@ -95,31 +58,34 @@ export function mount(root, site) {
   const pages = element("div", { class: "bar", hidden: true }, previous, next, everywhere, scope);
   const place = element("div", { class: "site-picture" });
   const note = element("p", { class: "hint credit" });
-  /** @type {Table<Api.SiteRow & {lines: string[]}>} */
-  const inTrouble = table({
-    caption: "Sites that need attention",
-    key: (row) => row.site,
-    open: (row) => site.show(row.name),
-    empty: "All sites are healthy.",
-    columns: [{ title: "Needs attention", value: (row) => `${TROUBLE.indexOf(row.kind)} ${reason(row)} ${row.name}`, show: (row) => element("span", {}, badge(row.kind, row.name), row.lines.map((line) => element("span", { class: "why" }, line))) }],
-  });
+  const inTrouble = troubleTable((name) => site.show(name), "All sites are healthy.");
   const trouble = element("aside", { class: "panel in-trouble", "aria-label": "Sites that need attention" }, inTrouble.element);
   const aside = element("aside", { class: "panel site-details", "aria-label": "Site", hidden: true });
   const parts = element("div", { class: "with-details" }, element("div", { class: "site-stage" }, place, note), trouble, aside);
-  const pictures = choice("View", PICTURES, picture, showPicture);
+  const pictures = choice("View", PICTURES, picture, (name) => (localStorage.setItem("sites", (picture = name)), showPicture(name)));
   const fleetText = element("span");
   const fleet = element("div", { class: "bar fleet-problems", role: "status", hidden: true }, badge("warning", "Cluster"), fleetText, element("a", { href: "#/models" }, "See the models"));
-  const attention = deviceAttention(site);
-  root.append(attention.element, fleet, element("div", { class: "bar" }, filters, search, pictures), pages, parts, fleetActivity(site, showFailing));
-
-  function showFailing(bySite) {
-    failing = bySite;
-    if (answer.total) showTrouble(false);
+  const noMap = element("p", { class: "hint credit", hidden: true }, "A map appears when sites have a country as their jurisdiction, or a place in the setting ", element("code", {}, "page.places"), ".");
+  root.append(fleet, element("div", { class: "bar" }, filters, search, pictures), pages, parts, noMap);
+  if (site.offers("streams")) {
+    site.follow("/1/streams/fleet", (found) => {
+      failing = failingBySite(found?.streams ?? []);
+      if (answer.total) showTrouble(false);
+    });
   }
 
-  function showTrouble(isAsked) {
-    const rows = answer.sites.filter((row) => row.kind === "bad" || row.kind === "warning" || failing.has(row.name));
-    inTrouble.update(rows.map((row) => withTrouble(row, failing.get(row.name) ?? [])), isAsked);
+  const showTrouble = (isAsked) => inTrouble.update(answer.sites, failing, isAsked);
+
+  /** The first answer tells whether there is anything to put on a map. */
+  async function choosePicture() {
+    const mine = (wish = {});
+    const isLocated = await hasLocations(answer);
+    const map = pictures.querySelector("button");
+    [map.hidden, noMap.hidden] = [!isLocated, isLocated];
+    if (wish !== mine) return;
+    const name = picture === "map" && !isLocated ? "table" : picture;
+    pictures.querySelectorAll("button").forEach((button, index) => setAttribute(button, "aria-pressed", PICTURES[index][0] === name));
+    showPicture(name);
   }
 
   function showOnly(kind) {
@@ -129,7 +95,6 @@ export function mount(root, site) {
   }
 
   const isLarge = () => answer.total > answer.page_size;
-  const isByRegion = () => answer.matching > answer.page_size && answer.regions.length > 1 && !answer.page;
 
   function showRegion(name) {
     region = name;
@@ -146,7 +111,9 @@ export function mount(root, site) {
     let isFirst = true;
     stop = site.follow(path, (news, error) => {
       if (!news) return site.tell(explanation(error), "bad");
+      const isFirstOfAll = !answer.total;
       answer = news;
+      if (isFirstOfAll) choosePicture();
       update(isFirst);
       if (isFirst) shown?.select(site.item);
       isFirst = false;
@@ -157,7 +124,6 @@ export function mount(root, site) {
 
   async function showPicture(name) {
     const mine = (wish = {});
-    localStorage.setItem("sites", name);
     shown?.close();
     shown = null;
     const made = await { map: showMap, regions: showRegions, latency: showLatency, table: showTable, network: showNetwork, firmware: showFirmware }[name]();
@@ -172,12 +138,6 @@ export function mount(root, site) {
 
   const open = (key) => (key.startsWith(REGION) ? showRegion(key.slice(REGION.length)) : site.show(answer.sites.find((one) => one.site === key).name));
 
-  /** @param {Partial<Api.SiteRow>[]} rows */
-  const marks = (rows, places) =>
-    rows.map((row) => {
-      const [x, y, isExact] = places.get(row.site);
-      return { key: row.site, x, y, isExact, kind: row.kind, name: row.name, group: row.kind === "bad" ? null : row.region, about: [stateName(row), ...row.causes].join(". "), isHere: row.is_here };
-    });
   const keyOf = (name) => answer.sites.find((one) => one.name === name)?.site ?? null;
 
   async function showMap() {
@@ -198,7 +158,7 @@ export function mount(root, site) {
       note: `Outline: ${credit}`,
       /** @param {Api.SiteRow[]} listed */
       update(listed, isAsked) {
-        const rows = isByRegion() ? answer.regions.map(asRow) : listed;
+        const rows = isByRegion(answer) ? answer.regions.map(asRow) : listed;
         const places = placeSites(rows, answer.places, countries);
         const others = rows.filter((one) => !places.has(one.site));
         made.update(marks(rows.filter((one) => places.has(one.site)), places), isAsked);
@@ -370,11 +330,9 @@ export function mount(root, site) {
   narrow();
   aside.addEventListener("keydown", (event) => event.key === "Escape" && site.show(""));
   site.onItem(showSite);
-  showPicture(picture);
   showSite(site.item);
   return () => {
     wish = null;
-    attention.stop();
     shown?.close();
     details?.close();
   };

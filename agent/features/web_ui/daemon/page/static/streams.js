@@ -3,7 +3,7 @@
 import { HOURS, METERED, countChart, gapsText, grouped, tiles, timeSpan, total } from "./count_charts.js";
 import { showDevice } from "./device.js";
 import { hasSensorFault } from "./device_states.js";
-import { badge, choice, element, explanation, mountItems, number, plural, setChildren, setFacts, setText, someNames, table, unansweredText, withQuery } from "./elements.js";
+import { badge, choice, element, explanation, mountItems, nextStep, number, plural, setChildren, setFacts, setText, someNames, table, unansweredText, withQuery } from "./elements.js";
 import { lineChart, sparkline } from "./plots.js";
 import { livePanels } from "./stream_live.js";
 
@@ -56,7 +56,7 @@ function showAll(place, site) {
     caption: "Streams at each site",
     key,
     open: (row) => site.show(key(row)),
-    empty: "No stream runs. Give a site a [sources.NAME], and apply a [stream.NAME] that reads it.",
+    empty: nextStep({ title: "No stream runs", text: "A stream runs a model on a camera or on sensors. Give a site a [sources.NAME] in its settings, and apply a file with a [stream.NAME] that reads it.", command: "atoll apply FILE", guide: "streams/index" }),
     columns: [
       { title: "Stream", value: key, show: (row) => row.stream },
       { title: "Site", value: (row) => row.site },

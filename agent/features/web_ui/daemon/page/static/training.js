@@ -1,6 +1,6 @@
 // Training: each job's progress, its metrics by round and site, who contributed what, and its result.
 
-import { badge, byName, duration, element, explanation, mountItems, number, offer, percent, setFacts, setText, svg, table, unansweredText } from "./elements.js";
+import { badge, byName, duration, element, explanation, mountItems, nextStep, number, offer, percent, setFacts, setText, svg, table, unansweredText } from "./elements.js";
 import { lineChart, shareBar } from "./plots.js";
 import { accountsPanel } from "./privacy.js";
 
@@ -33,7 +33,7 @@ export const mount = (root, site) => mountItems(root, site, showAll, showJob);
 
 /** @param {Site} site */
 function showAll(place, site) {
-  const empty = element("p", { class: "empty", hidden: true }, "There are no training jobs yet. ", element("code", {}, "atoll job submit"), " starts one.");
+  const empty = nextStep({ title: "No training job yet", text: "Each site trains on its own data, and sends only updates of the model. Give sites a [datasets.NAME] in their settings, and submit a job.", command: "atoll job submit job.toml", guide: "train/index" });
   /** @type {Table<Api.JobRow>} */
   const jobs = table({
     caption: "Training jobs",

@@ -28,9 +28,12 @@ export function project([latitude, longitude]) {
   return [longitude, (-180 / Math.PI) * Math.log(Math.tan(Math.PI / 4 + (clipped * Math.PI) / 360))];
 }
 
+let reading = null;
+
 /** The outline as {background, countries}; it is part of the page and comes from no other server. */
 export async function readWorld() {
-  const world = await (await fetch("static/world.json")).json();
+  reading ??= fetch("static/world.json").then((response) => response.json());
+  const world = await reading.catch((error) => ((reading = null), Promise.reject(error)));
   const draw = (lines, end) => lines.map((line) => path(line) + end).join("");
   const background = svg(
     "g",

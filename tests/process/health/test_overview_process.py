@@ -1,0 +1,93 @@
+"""The figures of the web UI, in a browser, against what real sites are known to have done."""
+
+import asyncio
+
+import aiohttp
+import pytest
+import pytest_asyncio
+from chromium import Chromium
+from daemon_cluster import ROOT, that_met
+from page_checks import check_layout, shows, texts
+from serving_models import MAGIKA
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300), pytest.mark.asyncio(loop_scope="module")]
+
+
+@pytest.fixture(scope="module")
+def sites():
+    with that_met({"kiel": "DE", "lyon": "FR", "rome": "IT"}) as sites:
+        yield sites
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def browser(sites, tmp_path_factory):
+    async with aiohttp.ClientSession() as http:
+        browser = await Chromium.start(http, tmp_path_factory.mktemp("profile"))
+        await browser.show(1280, 900)
+        await browser.go(sites[0].json("ui")["url"])
+        yield browser
+        await browser.close()
+
+
+async def test_an_empty_cluster_shows_next_steps_and_no_figure_that_it_lacks(browser, tmp_path):
+    await shows(browser, "No model yet")
+    await shows(browser, "at all 3 sites")
+    assert await texts(browser, ".tile .figure") == ["0", *"\N{EN DASH}" * 2]
+    await check_layout(browser, tmp_path / "empty.png")
+    listed = await texts(browser, "nav a:not([hidden])")
+    assert listed[:2] == ["Overview", "Models"]
+    assert not {"Training", "Streams", "Upgrades", "Backups"} & {*listed}
+    for view in ("training", "streams", "learning", "label", "code", "settings"):
+        await browser.run(f"location.hash = '#/{view}'")
+        guide = await browser.until(f"document.querySelector('.{view} .next-step:not([hidden]) a')?.pathname")
+        assert (ROOT / guide[1:]).with_suffix(".md").is_file()
+    await browser.click(".brand")
+
+
+async def test_each_request_counts_once_wherever_it_runs(sites, browser, tmp_path):
+    kiel = sites[0]
+    kiel.cli(
+        "model", "push", str(ROOT / "examples/double.onnx"), "--name", "double", "--version", "1", "--sites", "lyon"
+    )
+    await shows(browser, "ready at 1 site")
+    async with aiohttp.ClientSession() as http:
+        for site in sites:
+            while (await http.get(f"http://{site.http}/v2/models/double/ready")).status != 200:  # noqa: ASYNC110
+                await asyncio.sleep(0.2)
+            for number in range(40):
+                body = {"x": [[1, 2]]} if number % 10 else {"y": 1}
+                async with http.post(f"http://{site.http}/v2/models/double/ask", json=body) as response:
+                    assert response.status == (200 if number % 10 else 400)
+    await shows(browser, "120 requests")
+    await shows(browser, "0 failed (5xx), 12 rejected (4xx)")
+    assert await texts(browser, "[data-figure=errors] .figure, [data-activity=models] td:last-child") == ["10 %"] * 2
+    await check_layout(browser, tmp_path / "overview.png")
+    await browser.show(375, 800, is_dark=True)
+    await check_layout(browser, tmp_path / "phone.png")
+    await browser.show(1280, 900)
+
+
+async def test_a_model_counts_once_for_each_site_that_gets_it(sites, browser, tmp_path):
+    """Rome can fetch it from both others, and each that supplies a part records the whole size."""
+    kiel = sites[0]
+    for places in ("kiel,lyon", "kiel,lyon,rome"):
+        kiel.cli("model", "push", str(MAGIKA), "--name", "types", "--version", "1", "--sites", places)
+        await shows(browser, f"ready at {places.count(',') + 1} sites")
+    await browser.run("location.hash = '#/flows'")
+    await browser.until("document.querySelector('#flows-log').length === 4")
+    await browser.run(
+        "{ const log = document.querySelector('#flows-log'); log.value = ''; log.dispatchEvent(new Event('change')); }"
+    )
+    await shows(browser, "from 3 sites")
+    await shows(browser, f"types:1 · {2 * MAGIKA.stat().st_size / 2**20:.2f} MiB")
+    await browser.picture(tmp_path / "flows.png")
+
+
+async def test_a_lost_site_needs_attention_and_is_not_counted(sites, browser, tmp_path):
+    await browser.click(".brand")
+    sites[1].crash()
+    await shows(browser, "Site lyon")
+    await shows(browser, "Not counted: lyon")
+    await shows(browser, "Model double")
+    assert "healthy" not in (await texts(browser, ".verdict"))[0]
+    await check_layout(browser, tmp_path / "lost.png")
