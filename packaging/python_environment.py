@@ -251,7 +251,8 @@ def _install_agent(architecture: Architecture, folder: Path) -> None:
     for path in (packages / "agent", *packages.glob("atoll_agent-*")):
         shutil.rmtree(path, ignore_errors=True)
     install(architecture, packages, [str(ROOT)], "--no-deps", "--reinstall-package=atoll-agent")
-    shutil.rmtree(packages / "share")  # the wheel's manual; ``build_manual`` makes one that is checked for broken links
+    # The wheel's manual. ``build_manual`` makes one that is checked for broken links, in the place that packages have.
+    shutil.rmtree(packages / "share/atoll", ignore_errors=True)
     shutil.rmtree(packages / "agent/simulation")  # for work on the code; no site imports it
     for name in ("direct_url.json", "uv_cache.json", "uv_build.json"):
         for path in packages.glob(f"*.dist-info/{name}"):

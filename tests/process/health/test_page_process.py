@@ -838,3 +838,17 @@ async def test_a_file_that_several_logs_have_counts_once(browser, page):
     )
     assert found[0] == [[["a", 1, 5], ["a, b", 3, 900]], 905, False]
     assert found[1] == [[["a", 2, 9], ["b", 2, 9]], 18, True], "an older site names no files"
+
+
+@with_few_sites
+async def test_the_tab_key_goes_through_the_overview_in_reading_order_with_a_visible_focus(browser, page):
+    await page.open("overview")
+    await browser.until("!!document.querySelector('.overview:has(.mark[transform]):has(td) .area-chart')")
+    await browser.press("Tab", "Enter")
+    stops = []
+    while "Open the map of all sites" not in stops and len(stops) < 60:
+        await browser.press("Tab")
+        assert await browser.run("getComputedStyle(document.activeElement).outlineStyle") == "solid", stops
+        stops.append(await browser.run("document.activeElement.ariaLabel ?? document.activeElement.innerText"))
+    landmarks = ["Longer periods", "Models", "Jobs", "Sites", "Open the map of all sites"]
+    assert [stop for stop in dict.fromkeys(stops) if stop in landmarks] == landmarks

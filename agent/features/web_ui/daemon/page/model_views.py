@@ -5,6 +5,7 @@ import secrets
 from collections import Counter
 from dataclasses import replace
 from itertools import islice
+from math import inf
 from operator import itemgetter
 from typing import TYPE_CHECKING, Literal
 
@@ -65,7 +66,10 @@ class PageModels:
         rollouts: AdminRollouts,
         catalog: AdminCatalog,
         requests: ClusterModelRequests,
+        started_at: float = -inf,
     ) -> None:
+        """``started_at``: when this site started, in monotonic seconds."""
+        self._started_at = started_at
         self._site, self._models, self._rollouts = site, models, rollouts
         self._catalog, self._requests = catalog, requests
         self._overviews: dict[str, tuple[float, ModelOverview]] = {}
@@ -181,12 +185,17 @@ class PageModels:
                 known.p99_ms = max(known.p99_ms, figures.p99_ms)
         asked = self._requests.asked()
         return FleetRequests(
-            window_s=SAMPLE_S * SAMPLES,
+            window_s=self._measure_window(),
             models=total,
             silent=sorted(set(asked) - by_site.answers.keys()),
             asked=len(asked) + 1,
             unanswered=by_site.list_unanswered(),
         )
+
+    def _measure_window(self) -> int:
+        """The seconds that the counts cover. Only of a site without others is it known that they began later."""
+        age_s = inf if self._site.swim.members() else monotonic_s() - self._started_at
+        return round(min(max(age_s, SAMPLE_S), SAMPLE_S * SAMPLES))
 
     async def model(self, name: str, find: str = "") -> ModelDetails:
         """See ``ModelViews.model``."""
@@ -210,7 +219,7 @@ class PageModels:
             for rollout in self._rollouts.rollouts(name)
         ]
         return ModelDetails(
-            window_s=SAMPLE_S * SAMPLES,
+            window_s=self._measure_window(),
             sample_s=SAMPLE_S,
             versions=rows,
             rollout=ShownRollout.merge(rollouts[0]) if rollouts else None,

@@ -43,7 +43,9 @@ def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: Mod
         *commands.PageCommands(core.settings.admin_socket, core.settings.identity_dir / "admin.key").routes(),
         *curves.routes(),
         *traffic.routes(),
-        *models.routes(PageModels(site, serving.admin, AdminRollouts(site), catalog, serving.requests)),
+        *models.routes(
+            PageModels(site, serving.admin, AdminRollouts(site), catalog, serving.requests, core.lifecycle.started_at)
+        ),
         *model_playground.routes(gateway, applications.for_page),
         *training.routes(jobs.jobs.job, site.catalog, jobs.results),
         *flows.routes(audit.egress, site.identity.claims.cluster, site.identity.claims.name),

@@ -2,9 +2,10 @@
 
 import { TIERS } from "./actions.js";
 import { keyId } from "./admin_key.js";
-import { badge, day, duration, element, explanation, setText, table } from "./elements.js";
+import { badge, day, duration, element, explanation, nextStep, setText, table } from "./elements.js";
 
 const ASK_EVERY_MS = 5_000;
+const LOCAL = "local"; // the jurisdiction of the site of `atoll serve`, until it is in a cluster
 const ID_DIGITS = 12;
 const LIFETIMES = [
   [3_600, "1 hour"],
@@ -40,7 +41,10 @@ export function mount(root, site) {
     ],
   });
   const how = element("p", { class: "hint" }, "For many machines, put a key from ", element("a", { href: "#/people" }, "People and keys"), " into their image. Each machine then waits here.");
-  root.append(element("div", { class: "stack" }, problem, waiting.element, tokenForm(site, () => issuers), panel("Enrolment keys", how, keys.element)));
+  const grow = nextStep({ title: "Grow into a cluster", text: "This site of atoll serve is not open to other sites yet. Run this beside it, and then the command that it prints on the second machine.", command: "atoll site add NAME", guide: "start/grow" });
+  const growing = element("section", { class: "panel", hidden: true }, grow);
+  site.follow("/data/sites", (page) => (growing.hidden = grow.hidden = !(page?.total === 1 && page.sites[0]?.jurisdiction === LOCAL)));
+  root.append(element("div", { class: "stack" }, growing, problem, waiting.element, tokenForm(site, () => issuers), panel("Enrolment keys", how, keys.element)));
 
   site.follow("/1/enrolment", (answer, error) => {
     if (!answer) return setText(problem, explanation(error));

@@ -152,3 +152,13 @@ def test_a_rollout_names_a_site_that_was_stopped() -> None:
     rows = admin.rollouts("m")
     admin.add_stopped(rows)
     assert [group["sites"] for group in rows[0]["unanswered"]] == [["site-2"]]
+
+
+async def test_the_rates_of_a_new_site_are_over_the_time_that_it_has_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(model_views, "monotonic_s", lambda: 1040.0)
+    alone = World()
+    alone.add("FR")
+    for world, window_s in ((alone, 40), (two_sites(), 300)):
+        page, _ = page_of(world)
+        page._started_at = 1000.0
+        assert (await page.requests())["window_s"] == window_s
