@@ -5,6 +5,7 @@
 
 import argparse
 import contextlib
+import io
 import sys
 from collections.abc import Callable, Sequence
 from typing import cast
@@ -13,7 +14,7 @@ from agent.cli import parser
 from agent.cli.shared import standard_streams, unexpected_errors
 from agent.cli.shared.linux_commands import check_platform
 from agent.drivers.system import feature_registry
-from agent.foundation.errors import AtollError
+from agent.foundation.errors import AtollError, NotFound
 
 Verb = Callable[[argparse.Namespace], int]
 
@@ -54,13 +55,35 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _run(words: Sequence[str]) -> int:
     try:
-        args = parser.parse(words)
-        code = verb_of(args.run)(args)
+        args = _parse(words)
+        code = _run_verb(args, words)
     except SystemExit:  # of argparse: usage, or help that was asked for
         standard_streams.finish()
         raise
     standard_streams.finish()
     return code
+
+
+def _parse(words: Sequence[str]) -> argparse.Namespace:
+    """Hold back what the parser says of wrong usage, because a better answer may take its place."""
+    with contextlib.redirect_stderr(io.StringIO()) as complaint:
+        try:
+            return parser.parse(words)
+        except SystemExit as end:
+            if not end.code:
+                raise
+    from agent.cli.mistakes.answers import answer_wrong_usage  # noqa: PLC0415 - only after a mistake
+
+    return answer_wrong_usage(words, complaint.getvalue())
+
+
+def _run_verb(args: argparse.Namespace, words: Sequence[str]) -> int:
+    try:
+        return verb_of(args.run)(args)
+    except NotFound as error:
+        from agent.cli.mistakes.answers import explain_unknown_name  # noqa: PLC0415 - only after a mistake
+
+        raise explain_unknown_name(error, args, words) from None
 
 
 if __name__ == "__main__":

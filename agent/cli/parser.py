@@ -11,9 +11,9 @@ import threading
 from collections.abc import Iterator, Sequence
 from functools import cache
 from gettext import gettext
-from itertools import chain, takewhile
+from itertools import chain, islice, takewhile
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from agent import __version__
 from agent.cli.shared import argument_types, help_text
@@ -47,6 +47,7 @@ TABLE = "commands.txt"
 """The name of each folder's table of commands. The tables are text, so that no command imports another's packages."""
 _FORMAT_OPTIONS = "@format-options"
 _EXAMPLE = "$ "
+_COMMON_WITH_VALUE = ("--config", "--socket", "--context")
 _TYPE_WORDS = {"flag", "text", "document_kind", "required", "asked", "alone", *_TYPES}
 _PARSING = threading.Lock()
 """A parser changes its own arguments while it parses."""
@@ -84,18 +85,19 @@ class Parser(argparse.ArgumentParser):
         """As in ``argparse``, and name mistyped options, which also cause errors about other arguments."""
         super().error("\n".join([message, *help_text.mistyped_options(self._words, self._option_string_actions)]))
 
-    def format_help(self) -> str:
-        """As in ``argparse``, but ``atoll`` itself groups its verbs by task."""
+    def format_help(self, *, lists_all: bool = False) -> str:
+        """As in ``argparse``, but ``atoll`` itself groups its verbs by task, and shows only the everyday ones."""
         if self.prog != PROGRAM:
             return super().format_help()
+        if not lists_all:
+            return help_text.everyday_overview(self)
         (verbs,) = (action for action in self._actions if isinstance(action, argparse._SubParsersAction))  # noqa: SLF001 - argparse has no public list of verbs
         options = [action for action in self._actions if action.option_strings]
         return help_text.overview(self, verbs._get_subactions(), options)  # noqa: SLF001 - as above
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if action.nargs == argparse.PARSER and value not in (action.choices or ()):
-            commands = [f"{PROGRAM} {head.partition('  ')[0]}" for head, _ in _commands()]
-            self.error(help_text.unknown_verb(self.prog, value, commands))
+            self.error(help_text.unknown_verb(self.prog, value, list_commands()))
         super()._check_value(action, value)
 
     def parse_known_args(  # type: ignore[override]
@@ -149,6 +151,7 @@ def build(*, first_word: str = "", is_asking: bool = False, is_raising: bool = F
     """
     top = (_RaisingParser if is_raising else Parser)(
         prog=PROGRAM,
+        usage="%(prog)s [OPTIONS] VERB ...",
         allow_abbrev=False,
         parents=[common()],
         description="Join many small sites into one decentralized AI cluster.",
@@ -158,7 +161,7 @@ def build(*, first_word: str = "", is_asking: bool = False, is_raising: bool = F
     )
     top.add_argument("--version", action="version", version=f"atoll {__version__}")
     parsers = {"": top}
-    verbs = {"": top.add_subparsers(dest="verb", metavar="VERB", required=True)}
+    verbs = {"": top.add_subparsers(prog=PROGRAM, dest="verb", metavar="VERB", required=True)}
     commands = _commands()
     of_verb = [(head, lines) for head, lines in commands if head.partition(" ")[0] == first_word]
     for head, lines in of_verb or commands:
@@ -370,10 +373,13 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 def _parse(top: argparse.ArgumentParser, arguments: Sequence[str]) -> argparse.Namespace:
     common = argparse.Namespace(config=None, socket=None, context=None, json=False, arguments=())
     if arguments and arguments[0] in {verb.name for verb in help_text.list_feature_verbs() if verb.has_own_parser}:
-        common.run, common.arguments = _verbs(top)[arguments[0]].get_default("run"), tuple(arguments[1:])
+        common.run, common.arguments = list_verbs(top)[arguments[0]].get_default("run"), tuple(arguments[1:])
         return common
     command, rest = _named_command(top, arguments)
-    if _verbs(command) and rest and rest[0] == "help":
+    if command is top and rest[:1] in (["help"], ["--help"], ["-h"]) and rest[1:2] in (["--all"], ["-a"], ["all"]):
+        top._print_message(cast("Parser", top).format_help(lists_all=True), sys.stdout)  # noqa: SLF001 - as ``print_help``
+        top.exit()
+    if list_verbs(command) and rest and rest[0] == "help":
         # Without options: after ``--``, the command would take ``--help`` for an argument, and run.
         topic = takewhile(lambda word: word != "help" and not word.startswith("-"), rest[1:])
         return _parse(top, [*command.prog.split()[1:], *topic, "--help"])
@@ -390,11 +396,42 @@ def parse_or_raise(arguments: Sequence[str]) -> argparse.Namespace:
 
 def repeated_options(words: Sequence[str]) -> set[str]:
     """The options of this command that are given once for each value."""
-    actions = _named_command(build(is_raising=True), words)[0]._actions  # noqa: SLF001 - argparse has no public list of options
+    actions = find_command(words)[0]._actions  # noqa: SLF001 - argparse has no public list of options
     return {name for action in actions if isinstance(action, argparse._AppendAction) for name in action.option_strings}  # noqa: SLF001 - as above
 
 
-def _verbs(command: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+def find_command(words: Sequence[str]) -> tuple[argparse.ArgumentParser, list[str]]:
+    """Return the parser of the verbs at the start of ``words``, and the other words."""
+    return _named_command(build(is_raising=True), words)
+
+
+def list_commands() -> list[str]:
+    """Return the full names of all commands and of their groups, such as ``atoll model push``."""
+    return [f"{PROGRAM} {head.partition('  ')[0]}" for head, _ in _commands()]
+
+
+def list_options(command: argparse.ArgumentParser) -> list[str]:
+    """Return the names of a command's options."""
+    return [*command._option_string_actions]  # noqa: SLF001 - argparse has no public list of options
+
+
+def split_common_options(words: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the options that all commands have, with their values, and the other words."""
+    common: list[str] = []
+    others: list[str] = []
+    rest = iter(words)
+    for word in rest:
+        if word == "--":
+            others += [word, *rest]
+        elif word in _COMMON_WITH_VALUE:
+            common += [word, *islice(rest, 1)]
+        else:
+            (common if word == "--json" or word.partition("=")[0] in _COMMON_WITH_VALUE else others).append(word)
+    return common, others
+
+
+def list_verbs(command: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    """Return the parsers of the verbs that may follow a command, by their names."""
     return next((action.choices for action in command._actions if isinstance(action, argparse._SubParsersAction)), {})  # noqa: SLF001 - argparse has no public list of verbs
 
 
@@ -402,10 +439,10 @@ def _named_command(top: argparse.ArgumentParser, words: Sequence[str]) -> tuple[
     """Follow the verbs at the start of ``words``, past common options; return their parser and the other words."""
     command, rest = top, iter(words)
     for word in rest:
-        if word in _verbs(command):
-            command = _verbs(command)[word]
-        elif word in ("--config", "--socket", "--context") and next(rest, None) is not None:
+        if word in list_verbs(command):
+            command = list_verbs(command)[word]
+        elif word in _COMMON_WITH_VALUE and next(rest, None) is not None:
             continue
-        elif word != "--json" and not word.startswith(("--config=", "--socket=", "--context=")):
+        elif word != "--json" and not ("=" in word and word.partition("=")[0] in _COMMON_WITH_VALUE):
             return command, [word, *rest]
     return command, []

@@ -10,8 +10,17 @@ Reference: TypeAlias = Annotated[str, "module:name"]
 """``module:name`` below the feature's folder, such as ``daemon.feature:wire_alerts``."""
 
 
+class Everyday(NamedTuple):
+    """What ``atoll --help`` says of a verb."""
+
+    summary: str
+    """A few words."""
+    example: str = ""
+    """A command without the word ``atoll``."""
+
+
 class Verb(NamedTuple):
-    """The first word of some of a feature's commands, and its place in ``atoll --help``."""
+    """The first word of some of a feature's commands, and its place in ``atoll help --all``."""
 
     name: str
     group: str
@@ -24,6 +33,8 @@ class Verb(NamedTuple):
     """Its function gets all further words untouched, as ``args.arguments``."""
     creates_site: bool = False
     """Without ``--config``, it never means the site of ``atoll serve``."""
+    everyday: Everyday | None = None
+    """Puts it into ``atoll --help`` too, which is only for what most users need."""
 
 
 class Commands(NamedTuple):

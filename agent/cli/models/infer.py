@@ -3,10 +3,12 @@
 import argparse
 import json
 import os
+import shlex
 import sys
 import time
 import uuid
 from collections.abc import Iterator
+from contextlib import suppress
 from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
@@ -143,11 +145,20 @@ def encode_form(values: list[str], boundary: str) -> bytes:
     for given in values:
         name, is_named, value = given.partition("=")
         if not is_named:
-            raise UsageError(f"{given!r} is not an input", mend="write NAME=VALUE or NAME=@FILE")
+            raise UsageError(f"{given!r} is not an input", mend=_advise_on_input(given))
         content = _read(value[1:]) if value.startswith("@") else os.fsencode(value)
         head = f'Content-Disposition: form-data; name="{name.replace(chr(34), "%22")}"\r\n\r\n'
         parts.append(b"--%b\r\n%b%b\r\n" % (boundary.encode(), head.encode(), content))
     return b"".join((*parts, b"--%b--\r\n" % boundary.encode()))
+
+
+def _advise_on_input(given: str) -> str:
+    """Turn the JSON object that ``curl`` would send into inputs."""
+    with suppress(ValueError, RecursionError):
+        if isinstance(inputs := json.loads(given), dict) and inputs:
+            texts = {name: value if isinstance(value, str) else json.dumps(value) for name, value in inputs.items()}
+            return f"write {clean(shlex.join(f'{name}={text}' for name, text in texts.items()))}"
+    return "write NAME=VALUE or NAME=@FILE"
 
 
 def _read(name: str) -> bytes:

@@ -6,20 +6,34 @@ from itertools import takewhile
 from os.path import commonprefix
 
 from agent.drivers.system.feature_registry import FeatureError, list_features
-from agent.foundation.feature_manifest import Verb
+from agent.foundation.feature_manifest import Everyday, Verb
 
 GROUPS = {
-    "Get started": "serve init run token join",
-    "Work from a laptop or a pipeline": "invite login logout context",
+    "Get started": "serve",
     "Serve models": "model infer rollout route app",
+    "Build a cluster": "init token join site members run",
+    "Work from a laptop or a pipeline": "invite login logout context",
     "Train models": "job dataset",
     "Watch cameras and sensors": "",
     "Configure the cluster": "apply diff get history rollback",
-    "Inspect and troubleshoot": "status members doctor logs peers hw support-bundle version",
-    "Operate sites": "site enrol reload restart drain undrain stop leave upgrade blobs",
+    "Inspect and troubleshoot": "status doctor logs peers hw support-bundle version",
+    "Operate sites": "enrol reload restart drain undrain stop leave upgrade blobs",
     "Manage trust and compliance": "trust admin issuer renew publisher submitter reviewer code policy audit witnesses",
 }
 """The core's verbs by task, in the order of the help. Each must be here; a feature's are in its manifest."""
+EVERYDAY = {
+    "serve": Everyday("Serve a model on this machine", "serve hf:HuggingFaceTB/SmolLM2-135M-Instruct"),
+    "model": Everyday("Publish, list and remove a cluster's models", "model push scan.onnx --everywhere"),
+    "infer": Everyday("Send a request to a model", "infer double 'x=[[1, 2]]'"),
+    "init": Everyday("Create a cluster with this machine as its first site"),
+    "join": Everyday("Join a cluster with a token"),
+    "site": Everyday("Add, list and remove sites", "site add paris"),
+    "job": Everyday("Train a model across sites", "job submit job.toml"),
+    "status": Everyday("Show this site, its models and their requests"),
+    "doctor": Everyday("Find problems, and how to fix them", "doctor --problems"),
+    "logs": Everyday("Print a site's log"),
+}
+"""The core's verbs in ``atoll --help``. With the features', they should be about twelve, and fit one screen."""
 MEANINGS = {
     "init": "setup bootstrap",
     "run": "start up server daemon launch",
@@ -27,7 +41,7 @@ MEANINGS = {
     "infer": "predict inference invoke query",
     "job submit": "train training fit finetune fine-tune",
     "apply": "deploy",
-    "status": "info health top ps",
+    "status": "health",
     "members": "nodes",
 }
 """Commands, each with the words that people try for it, wherever they type them."""
@@ -90,12 +104,26 @@ def examples_section(examples: Sequence[str]) -> str | None:
     return _EXAMPLES + "\n".join(f"  {example}" for example in examples) if examples else None
 
 
+def everyday_overview(top: argparse.ArgumentParser) -> str:
+    """Return the short help of ``atoll`` itself. Its lines fit 80 columns."""
+    everyday = EVERYDAY | {verb.name: verb.everyday for verb in list_feature_verbs() if verb.everyday}
+    groups, width = group_verbs(), max(map(len, everyday))
+    lines = [top.format_usage(), top.description or ""]
+    for title, names in groups.items():
+        if shown := {name: everyday[name] for name in names if name in everyday}:
+            lines += ["", f"{title}:", *(f"  {name:{width}}  {verb.summary}" for name, verb in shown.items())]
+            lines += [f"  $ {top.prog} {verb.example}" for verb in shown.values() if verb.example]
+    count = sum(map(len, groups.values()))
+    lines += ["", f"`{top.prog} help VERB` explains a verb, and `{top.prog} help --all` lists all {count}."]
+    return "\n".join([*lines, "Every command takes --json and --config FILE.", ""])
+
+
 def overview(top: argparse.ArgumentParser, verbs: Iterable[argparse.Action], options: list[argparse.Action]) -> str:
-    """Return the help of ``atoll`` itself."""
+    """Return the help of ``atoll`` itself with all verbs."""
     by_name = {verb.dest: verb for verb in verbs}
     sections = {title: [by_name[name] for name in names] for title, names in group_verbs().items()}
     formatter = Formatter(top.prog)
-    formatter.add_usage("%(prog)s [OPTIONS] VERB ...", (), ())
+    formatter.add_usage(top.usage, (), ())
     formatter.add_text(top.description)
     for title, actions in {**sections, "Options": options}.items():
         formatter.start_section(title)
@@ -111,21 +139,25 @@ def unknown_verb(parent: str, typed: str, commands: Collection[str]) -> str:
 
     ``parent`` and ``commands`` are full names, such as ``atoll model``.
     """
-    suggestion = _question(_meant(parent, typed.lower(), commands))
-    return f"unknown verb {typed!r:.80}.{suggestion}\n`{parent} --help` lists the verbs."
+    suggestion = _question(find_meant(parent, typed, commands))
+    listing = f"{parent} --help" if " " in parent else f"{parent} help --all"
+    return f"unknown verb {typed!r:.80}.{suggestion}\n`{listing}` lists the verbs."
 
 
 def mistyped_options(words: Iterable[str], options: Collection[str]) -> list[str]:
     """Return a line for each word of a command line that is nearly one of ``options``."""
-    by_name = {option.lstrip("-"): option for option in options if option.startswith("--")}
     given = (word.partition("=")[0] for word in takewhile(lambda word: word != "--", words))
     return [
-        f"There is no option {typed!r:.80}.{_question(by_name[name] for name in names)}"
+        f"There is no option {typed!r:.80}.{_question(names)}"
         for typed in given
-        if typed.startswith("-")
-        and typed not in options
-        and (names := find_similar(typed.lstrip("-").lower(), by_name))
+        if typed.startswith("-") and typed not in options and (names := find_similar_options(typed, options))
     ]
+
+
+def find_similar_options(typed: str, options: Collection[str]) -> list[str]:
+    """Return the options that ``typed`` is nearly, however many dashes it has."""
+    by_name = {option.lstrip("-"): option for option in options if option.startswith("--")}
+    return [by_name[name] for name in find_similar(typed.lstrip("-").lower(), by_name)]
 
 
 def _question(choices: Iterable[str]) -> str:
@@ -133,9 +165,12 @@ def _question(choices: Iterable[str]) -> str:
     return f" Did you mean {listed}?" if listed else ""
 
 
-def _meant(parent: str, typed: str, commands: Collection[str]) -> list[str]:
-    """Meaning counts before spelling, because ``train`` is no mistyped ``drain``."""
-    program = parent.partition(" ")[0]
+def find_meant(parent: str, typed: str, commands: Collection[str]) -> list[str]:
+    """Return the commands that an unknown verb of ``parent`` may stand for.
+
+    Meaning counts before spelling, because ``train`` is no mistyped ``drain``.
+    """
+    program, typed = parent.partition(" ")[0], typed.lower()
     below = [command for command in commands if command.startswith(f"{parent} ")]
     verbs = [verb for command in below if " " not in (verb := command.removeprefix(f"{parent} "))]
     if typed in verbs:  # but for capitals

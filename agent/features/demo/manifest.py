@@ -4,8 +4,6 @@ from agent.foundation.feature_manifest import Commands, Manifest, Verb
 
 MANIFEST = Manifest(
     commands=Commands(
-        "cli/commands.txt",
-        verbs=(Verb("demo", "Get started", before="init", has_own_parser=True),),
-        need_linux=("cli.command:demo",),
+        "cli/commands.txt", verbs=(Verb("demo", "Get started", has_own_parser=True),), need_linux=("cli.command:demo",)
     )
 )

@@ -1,12 +1,22 @@
 """What language models add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, Models, ModelWorker, Part, Publisher, Training, Verb
+from agent.foundation.feature_manifest import (
+    Commands,
+    Everyday,
+    Manifest,
+    Models,
+    ModelWorker,
+    Part,
+    Publisher,
+    Training,
+    Verb,
+)
 
 MANIFEST = Manifest(
     commands=Commands(
         "cli/commands.txt",
         verbs=(
-            Verb("chat", "Serve models", before="rollout"),
+            Verb("chat", "Get started", everyday=Everyday("Chat with a language model", "chat")),
             Verb("embed", "Serve models", before="rollout"),
             Verb("rerank", "Serve models", before="rollout"),
         ),

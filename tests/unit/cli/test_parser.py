@@ -161,8 +161,8 @@ def test_what_a_command_does_not_know_is_answered_with_its_own_usage(capsys: pyt
 
 
 def test_the_parser_of_one_verb_has_its_commands_and_no_others() -> None:
-    whole = parser._verbs(parser.build())
+    whole = parser.list_verbs(parser.build())
     for verb in ("status", "model", "job"):
-        ((name, alone),) = parser._verbs(parser.build(first_word=verb)).items()
+        ((name, alone),) = parser.list_verbs(parser.build(first_word=verb)).items()
         assert (name, alone.format_help()) == (verb, whole[verb].format_help())
-    assert parser._verbs(parser.build(first_word="--json")).keys() == whole.keys()
+    assert parser.list_verbs(parser.build(first_word="--json")).keys() == whole.keys()

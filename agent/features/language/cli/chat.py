@@ -14,19 +14,28 @@ from agent.cli.shared.client import read_body
 from agent.cli.shared.output import clean, clean_lines, print_json
 from agent.cli.shared.standard_streams import report
 from agent.cli.shared.text_files import read_text
-from agent.foundation.errors import AtollError, UsageError
+from agent.features.language.cli.chat_model import check_model, choose_model, explain_missing
+from agent.foundation.errors import AtollError, NotFound, UsageError
 
 PIPED_BYTES_MAX = 8 << 20
 """Far above what a model reads at once."""
 EXIT, NEW = "/exit", "/new"
+_COMMANDS = {"/bye": EXIT, "/quit": EXIT, "/clear": NEW}
+"""Those of other chat programs."""
+HELP = ("/?", "/help")
 
 
 def chat(args: argparse.Namespace) -> int:
     """Answer one question, or hold a conversation if there is none and a person types."""
+    is_conversation = not args.question and sys.stdin.isatty()
+    if is_conversation and args.json:
+        raise UsageError("a conversation is not printed as JSON", mend="write the question after the model's name")
+    if args.model is None:
+        args.model = choose_model(args)
+    elif is_conversation:
+        check_model(args, args.model)
     conversation = _Conversation(args)
-    if not args.question and sys.stdin.isatty():
-        if args.json:
-            raise UsageError("a conversation is not printed as JSON", mend="write the question after the model's name")
+    if is_conversation:
         _converse(conversation, args.model)
         return 0
     # Standard input is read only if it is meant: a loop of a shell reads its own lines from there.
@@ -46,7 +55,8 @@ def chat(args: argparse.Namespace) -> int:
 def _converse(conversation: "_Conversation", model: str) -> None:
     with contextlib.suppress(ImportError):
         import readline  # noqa: F401, PLC0415 - lets the line be edited
-    print(f"Chat with {model}. Ctrl-C stops a response, {NEW} starts over, {EXIT} quits.")
+    usage = f"Chat with {clean(model)}. Ctrl-C stops a response, {NEW} starts over, {EXIT} quits."
+    print(usage)
     while True:
         try:
             question = input("> ").strip()
@@ -56,10 +66,13 @@ def _converse(conversation: "_Conversation", model: str) -> None:
         except KeyboardInterrupt:
             print(f"\n{EXIT} or Ctrl-D quits.")
             continue
-        if question == EXIT:
+        command = _COMMANDS.get(question, question)
+        if command == EXIT:
             return
-        if question == NEW:
+        if command == NEW:
             conversation.begin()
+        elif command in HELP:
+            print(usage)
         elif question:
             _print_answer(conversation, question)
 
@@ -135,9 +148,12 @@ class _Conversation:
             content["temperature"] = args.temperature
         body = json.dumps(content).encode()
         headers = {"Content-Type": "application/json"}
-        with gateway_response(args, "/v1/chat/completions", body, headers) as (response, _):
-            self.served_by = clean(response.headers.get("Atoll-Served-By"))
-            yield response
+        try:
+            with gateway_response(args, "/v1/chat/completions", body, headers) as (response, _):
+                self.served_by = clean(response.headers.get("Atoll-Served-By"))
+                yield response
+        except NotFound as error:
+            raise explain_missing(error, args, args.model) from None
 
 
 def _pieces(response: HTTPResponse) -> Iterator[tuple[str, str]]:

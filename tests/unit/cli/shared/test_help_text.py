@@ -18,14 +18,36 @@ def commands(parent):
                 yield from commands(command)
 
 
-def test_the_help_lists_every_verb_once_by_task_and_begins_with_serve(bare):
-    found = bare("--help")
+def complaint(words, capsys):
+    with pytest.raises(SystemExit) as caught:
+        parser.parse(words)
+    out, err = capsys.readouterr()
+    assert (caught.value.code, out) == (2, "")
+    return err
+
+
+@pytest.mark.parametrize("typed", ["help --all", "--help --all", "help all"])
+def test_the_long_help_lists_every_verb_once_by_task(bare, typed):
+    found = bare(*typed.split())
     assert found.code == 0
     listed = re.findall(r"(?m)^  ([a-z][a-z-]*) ", found.out)
     assert sorted(listed) == sorted({command.prog.split()[1] for command in commands(parser.build())})
-    assert listed[:2] == ["serve", "demo"]
     assert "\nTrain models:\n  job " in found.out
     assert "--version" in found.out
+
+
+def test_the_short_help_has_about_twelve_verbs_with_examples_that_work(bare):
+    found = bare("--help")
+    listed = re.findall(r"(?m)^  ([a-z][a-z-]*) ", found.out)
+    assert (found.code, listed[:2]) == (0, ["serve", "chat"])
+    assert {*help_text.EVERYDAY} <= {*listed}
+    assert len(listed) <= 14
+    assert max(map(len, found.out.splitlines())) <= 80
+    assert "atoll help --all" in found.out
+    for group in found.out.split("\n\n")[2:-1]:
+        examples = re.findall(r"(?m)^  \$ atoll (.*)", group)
+        assert examples
+        assert all(parser.parse(shlex.split(example)).run for example in examples)
 
 
 def test_every_example_can_be_copied_from_a_narrow_terminal(monkeypatch):
@@ -80,11 +102,10 @@ def test_every_example_can_be_copied_from_a_narrow_terminal(monkeypatch):
         ("%s", []),
     ],
 )
-def test_a_mistyped_verb_is_answered_with_the_nearest(bare, typed, meant):
-    found = bare(*shlex.split(typed))
-    assert (found.code, found.out) == (2, "")
-    assert re.findall(r"(?:mean|or) `atoll ([^`]+)`", found.err) == meant
-    assert "--help` lists the verbs" in found.err
+def test_a_mistyped_verb_is_answered_with_the_nearest(capsys, typed, meant):
+    told = complaint(shlex.split(typed), capsys)
+    assert re.findall(r"(?:mean|or) `atoll ([^`]+)`", told) == meant
+    assert "` lists the verbs" in told
 
 
 def test_only_commands_that_exist_are_suggested():
@@ -138,7 +159,5 @@ def test_a_model_may_be_called_help():
         ("status -- --confg", []),
     ],
 )
-def test_a_mistyped_option_is_answered_with_the_nearest(bare, typed, meant):
-    found = bare(*typed.split())
-    assert (found.code, found.out) == (2, "")
-    assert re.findall(r"(?:mean|or) `([^`]+)`", found.err) == meant
+def test_a_mistyped_option_is_answered_with_the_nearest(capsys, typed, meant):
+    assert re.findall(r"(?:mean|or) `([^`]+)`", complaint(typed.split(), capsys)) == meant

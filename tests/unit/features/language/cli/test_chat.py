@@ -22,6 +22,7 @@ class Gateway(BaseHTTPRequestHandler):
     """Bodies, the last of which answers all further requests."""
     seen: list[tuple[dict[str, Any], str | None]]
     status = 200
+    models = ("smol",)
 
     def do_POST(self) -> None:
         assert self.path == "/v1/chat/completions"
@@ -30,6 +31,16 @@ class Gateway(BaseHTTPRequestHandler):
         body = (self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]).encode()
         self.send_response(self.status)
         self.send_header("Atoll-Served-By", "paris")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_GET(self) -> None:
+        name = self.path.removeprefix("/v1/models").strip("/")
+        is_found = not name or name in self.models
+        unknown = {"error": {"message": f"there is no language model {name!r}; GET /v1/models lists them"}}
+        body = json.dumps({"data": [{"id": model} for model in self.models]} if is_found else unknown).encode()
+        self.send_response(200 if is_found else 404)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
@@ -160,3 +171,27 @@ def test_thoughts_are_dim_in_a_conversation_and_no_part_of_it(
     assert "\x1b[2mSo?\x1b[0mOui\n" in atoll("chat", "smol").out
     assert gateway.seen[1][0]["messages"][1] == {"role": "assistant", "content": "Oui"}
     assert atoll("chat", "smol", "Vraiment ?").out == "Oui\n"
+
+
+def test_the_only_model_needs_no_name(atoll, gateway, monkeypatch):
+    pipe(monkeypatch, "Ça va ?")
+    assert (atoll("chat").code, gateway.seen[0][0]["model"]) == (0, "smol")
+    gateway.models = ("smol", "big")
+    assert "try: `atoll chat big`\n       `atoll chat smol`\n" in atoll("chat").err
+    gateway.models = ()
+    assert "atoll serve hf:" in atoll("chat").err
+
+
+@pytest.mark.usefixtures("gateway")
+def test_an_unknown_model_is_told_before_the_first_question(atoll, typed):
+    typed += ["never asked"]
+    found = atoll("chat", "llama3")
+    assert (found.code, found.out, typed) == (1, "", ["never asked"])
+    assert "`atoll chat smol`" in found.err
+    assert "atoll serve llama3 --upstream" in found.err
+
+
+def test_the_commands_of_other_chat_programs_are_not_sent_to_the_model(atoll, gateway, typed):
+    typed += ["One?", "/clear", "/?", "Two?", "/bye", "never asked"]
+    assert atoll("chat", "smol").out.count("/exit quits") == 2
+    assert [len(content["messages"]) for content, _ in gateway.seen] == [1, 1]
