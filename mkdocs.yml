@@ -145,6 +145,7 @@ nav:
           - compliance/approvals.md
 
   - Reference:
+      - reference/command-line.md
       - commands.md
       - configuration.md
       - reference/glossary.md

@@ -64,12 +64,12 @@ def explain_unknown_name(error: NotFound, args: argparse.Namespace, typed: Seque
         return error
     common, words = parser.split_common_options(typed)
     known = KnownNames(args)
-    if meant := _correct_name(args, words, known) or _find_other_command(args, words, known):
-        hint = f"{error.mend} " if "did you mean" in error.mend else ""
-        return NotFound(
-            error.what, why=error.why, mend=f"{hint}Run: {_write(meant, common)}" if hint else _write(meant, common)
-        )
-    return error
+    if not (meant := _correct_name(args, words, known) or _find_other_command(args, words, known)):
+        return error
+    command = _write(meant, common)
+    return NotFound(
+        error.what, why=error.why, mend=f"{error.mend}\n{command}" if "did you mean" in error.mend else command
+    )
 
 
 def _suggest_for_habit(words: Sequence[str], common: Sequence[str]) -> list[_Suggestion]:
@@ -89,9 +89,9 @@ def _complete(meant: Meant) -> _Suggestion | None:
 
 def _correct_name(args: argparse.Namespace, words: Sequence[str], known: KnownNames) -> list[str]:
     is_about_model = getattr(args, "kind", None) in ("model", "deployment")
-    if typed := getattr(args, "name" if is_about_model else "model", None):
+    if typed := _get_text(args, "name" if is_about_model else "model"):
         name = (found := known.find_model(typed, may_guess=True)) and found[0]
-    elif typed := getattr(args, "site", None):
+    elif typed := _get_text(args, "site"):
         name = known.find_site(typed, may_guess=True)
     else:
         return []
@@ -103,11 +103,17 @@ def _correct_name(args: argparse.Namespace, words: Sequence[str], known: KnownNa
 
 def _find_other_command(args: argparse.Namespace, words: Sequence[str], known: KnownNames) -> list[str]:
     """Such as ``model logs`` for ``logs``, if the name is that of a model."""
-    name = getattr(args, "site", None) or getattr(args, "model", None)
+    name = _get_text(args, "site") or _get_text(args, "model")
     if not name or known.find_model(name) is None:
         return []
     suggestions = (_complete(meant) for meant in match_habit(words, known))
     return next((found.words for found in suggestions if found and found.words[0] != words[0]), [])
+
+
+def _get_text(args: argparse.Namespace, argument: str) -> str:
+    """Some commands have a file under such a name."""
+    value = getattr(args, argument, "")
+    return value if isinstance(value, str) else ""
 
 
 def _changes_nothing(words: Sequence[str]) -> bool:

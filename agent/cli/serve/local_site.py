@@ -23,6 +23,7 @@ from typing import Any
 from agent.cli.serve.site_settings import ADMIN_SOCKET, LOOPBACK, HttpAddress, read_config, write_config
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.local_site_folder import LOCAL, LocalSiteFolder
+from agent.cli.shared.standard_streams import read_report
 from agent.drivers.system.clock import monotonic_s, wall
 from agent.drivers.system.file_locks import FileLock, is_locked
 from agent.drivers.system.python_command import module_command, without_python_settings
@@ -132,8 +133,11 @@ class LocalSite:
                 FileLock(self.folder.running_lock, is_shared=True).release()
 
     def _failure(self, what: str) -> AtollError:
-        lines = self.folder.log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
-        return AtollError(what, why="\n".join(lines), mend=f"see {self.folder.log}")
+        log = self.folder.log.read_text(errors="replace")
+        if (cause := read_report(log)) is None:
+            return AtollError(what, why="\n".join(log.splitlines()[-LOG_LINES_SHOWN:]), mend=f"see {self.folder.log}")
+        files = f"this site's settings are {self.folder.own_settings}, with {self.folder.log.name} beside them"
+        return AtollError(f"{what}: {cause.what}", why=cause.why, mend=f"{cause.mend}\n{files}".lstrip())
 
 
 def _check_address(wanted: HttpAddress, listen: Mapping[str, Any]) -> None:

@@ -9,19 +9,13 @@ import io
 import sys
 from contextlib import redirect_stdout
 
-from agent.cli.serve.site_settings import (
-    plan_cluster_settings,
-    read_config,
-    replace_config,
-    update_config,
-    write_cluster_settings,
-)
+from agent.cli.serve.site_settings import plan_cluster_settings, read_config, update_config, write_cluster_settings
 from agent.cli.shared.catalog_document_submission import find_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import config_path
 from agent.cli.shared.context_choice import chosen_context, has_packaged_site
 from agent.cli.shared.local_site_folder import LOCAL, LocalSiteFolder
-from agent.cli.shared.local_site_settings import Sections, merge, read_settings
+from agent.cli.shared.local_site_settings import Sections, merge, read_settings, replace_config
 from agent.cli.shared.output import clean
 from agent.cli.shared.passphrase import new_passphrase
 from agent.cli.shared.site_queries import read_status

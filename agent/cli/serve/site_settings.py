@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from agent.cli.shared.local_site_folder import LocalSiteFolder
-from agent.cli.shared.local_site_settings import Sections, merge, read_lasting_settings, read_settings
+from agent.cli.shared.local_site_settings import Sections, merge, read_lasting_settings, read_settings, replace_config
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import ConfigError, UsageError
@@ -174,9 +174,3 @@ def _resolves(host: str) -> bool:
         return bool(socket.getaddrinfo(host, None))
     except OSError:
         return False
-
-
-def replace_config(folder: LocalSiteFolder, sections: Sections) -> None:
-    """Write the whole settings of the running site."""
-    heading = f"# `atoll serve` writes this file at each start. Put your settings into {folder.own_settings.name}.\n"
-    replace_file(folder.config, (heading + render_sections(sections)).encode(), is_durable=False)

@@ -263,7 +263,7 @@ class AdminClient:
         return Unreachable(
             f"no agent responds on {self._path}",
             why=why,
-            mend="start it with `systemctl start atoll` or `atoll run`, or name its --config or"
+            mend="start it with `systemctl start atoll`, `atoll run` or `atoll serve FILE`, or name its --config or"
             " --socket; `atoll doctor` finds out what is wrong",
         )
 

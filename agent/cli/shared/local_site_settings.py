@@ -6,6 +6,8 @@ from typing import Any
 
 from agent.cli.shared.local_site_folder import LocalSiteFolder
 from agent.cli.shared.text_files import read_text
+from agent.drivers.system.state_files import replace_file
+from agent.foundation.toml_writing import render_sections
 
 Sections = dict[str, dict[str, Any]]
 
@@ -32,3 +34,9 @@ def merge(*layers: Sections) -> Sections:
         for name, section in layer.items():
             merged[name] = merged.get(name, {}) | section
     return merged
+
+
+def replace_config(folder: LocalSiteFolder, sections: Sections) -> None:
+    """Write the whole settings of the running site."""
+    heading = f"# `atoll serve` writes this file at each start. Put your settings into {folder.own_settings.name}.\n"
+    replace_file(folder.config, (heading + render_sections(sections)).encode(), is_durable=False)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import sys
 from typing import TextIO
 
@@ -32,6 +33,15 @@ def report(error: AtollError, *, as_json: bool) -> None:
         if text:
             lines = text.replace("\n", "\n       ")  # each below the first
             print(f"  {title}: {lines}", file=sys.stderr)
+
+
+def read_report(log: str) -> AtollError | None:
+    """Return the error that ``report`` has printed at the end of another command's log, if there is one."""
+    found = re.findall(r"(?m)^atoll: (.*)(?:\n  why: (.*(?:\n {7}.*)*))?(?:\n  try: (.*(?:\n {7}.*)*))?\s*\Z", log)
+    if not found:
+        return None
+    what, why, mend = (text.replace("\n       ", "\n") for text in found[0])
+    return AtollError(what, why=why, mend=mend)
 
 
 def finish() -> None:

@@ -3,8 +3,10 @@
 import argparse
 import time
 
-from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.config_lookup import admin_client, config_path
+from agent.cli.shared.context_choice import chosen_context
 from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.reporting import note
 from agent.cli.shared.site_questions import HERE, SiteAsker
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, NotFound, Refused, TooOld, Unreachable
@@ -18,6 +20,7 @@ LOADING_S_MAX = 20.0
 
 def reload(args: argparse.Namespace) -> int:
     """Have a site read its settings again, and print what it has applied and what needs a restart."""
+    postponed = _refresh_local_site(args)
     answer = _ask(args, RELOAD, NOTHING)
     if args.json:
         print_json(answer)
@@ -27,7 +30,7 @@ def reload(args: argparse.Namespace) -> int:
     if answer.needs_restart:
         command = f"atoll restart {args.site or ''}".strip()
         print(f"needs a restart ({command}): {clean(', '.join(answer.needs_restart))}")
-    if not answer.applied and not answer.needs_restart:
+    if not answer.applied and not answer.needs_restart and not postponed:
         print("nothing has changed")
     return 0
 
@@ -35,6 +38,7 @@ def reload(args: argparse.Namespace) -> int:
 def restart(args: argparse.Namespace) -> int:
     """Restart a site, and wait until it is back."""
     began = monotonic_s()
+    _refresh_local_site(args)
     former = _ask(args, RESTART, RESTART.arguments(force=args.force, now=args.now)).boot_epoch
     report = _wait_until_back(args, former)
     took_s = monotonic_s() - began
@@ -43,6 +47,17 @@ def restart(args: argparse.Namespace) -> int:
     else:
         print(f"{clean(report.name)} is {clean(report.state)} again after {took_s:.1f} s")
     return 0
+
+
+def _refresh_local_site(args: argparse.Namespace) -> list[str]:
+    """A site of ``atoll serve`` reads a file that is made of the user's. Return the keys that cannot change now."""
+    if args.site or args.socket or chosen_context(args):
+        return []
+    from agent.cli.shared.local_site_reload import refresh_running_settings  # noqa: PLC0415 - it imports only on Linux
+
+    if postponed := refresh_running_settings(config_path(args)):
+        note(f"atoll: only the next `atoll serve` uses {', '.join(postponed)}, unless its options say otherwise")
+    return postponed
 
 
 def _ask(args: argparse.Namespace, question: Question[Arguments, Answer], arguments: Arguments) -> Answer:

@@ -52,7 +52,7 @@ class RequestTraffic:
         if age_s > SILENT_S_MAX:
             return SiteRequests(not_measured=f"the gateway has not reported for {age_s:.0f} s")
         self._sums = self._sums or self._sum()
-        return SiteRequests.read({**self._sums, "age_s": round(age_s, 1)})
+        return SiteRequests.merge(self._sums, {"age_s": round(age_s, 1)})
 
     def _sum(self) -> SiteRequests:
         window_s = sum(report.took_ms for report in self._reports) / 1000
@@ -67,7 +67,9 @@ class RequestTraffic:
             not_measured="",
             window_s=window_s,
             total=_figures(total, window_s),
-            models=[ModelTraffic(name=name, **_figures(sums[name], window_s)) for name in names[:MODELS_TOLD_MAX]],
+            models=[
+                ModelTraffic.merge({"name": name}, _figures(sums[name], window_s)) for name in names[:MODELS_TOLD_MAX]
+            ],
             has_all_models=len(names) <= MODELS_TOLD_MAX and not has_full_report,
         )
 

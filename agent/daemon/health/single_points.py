@@ -9,7 +9,6 @@ from typing import Final
 from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.site_names import name_of, name_some
 from agent.daemon.trust.retired_issuers import retired_issuers
-from agent.foundation.countries import folded
 from agent.foundation.ids import JobId, SiteId
 from agent.logic.election.committee_selection import choose_committee
 from agent.logic.membership.member import REACHABLE
@@ -20,6 +19,7 @@ from agent.wire.membership_records import SiteRecord
 
 _ANY_JOB: Final = JobId("doctor")
 """The job decides which sites are in its committee, but not whether there is only one."""
+_ADD_SITE: Final = "add a site that others can call, on an unmetered link: `atoll site add NAME`"
 
 
 def find_single_points(site: Site) -> list[Finding]:
@@ -49,7 +49,7 @@ def _issuer(site: Site, running: Sequence[SiteRecord], stopped: Sequence[SiteRec
         "single-issuer",
         f"{name_of(site, only)} is the only {'running ' * bool(spare)}issuer; while it is down, no site can join,"
         " and the sites disconnect when their certificates expire",
-        _start(site, spare) or (remedy if able else f"{_add_site(site)}; then, {remedy}"),
+        _start(site, spare) or (remedy if able else f"{_ADD_SITE}; then, {remedy}"),
     )
 
 
@@ -63,7 +63,7 @@ def _hub(site: Site, running: Sequence[SiteRecord], stopped: Sequence[SiteRecord
             "single-hub",
             f"{name_of(site, hubs[0])} is the only {'running ' * bool(spare)}hub; while it is down, other sites cannot"
             f" reach those behind NAT: {name_some(site, hidden)}",
-            _start(site, spare) or _add_site(site),
+            _start(site, spare) or _ADD_SITE,
         )
 
 
@@ -74,7 +74,7 @@ def _voter(site: Site, running: Sequence[SiteRecord], stopped: Sequence[SiteReco
             "single-voter",
             f"a new training job gets a committee of one site, such as {name_of(site, committee[0])}, and stops while"
             " that site is down; serving models needs no votes",
-            _start(site, stopped) if is_for_now else _add_site(site),
+            _start(site, stopped) if is_for_now else _ADD_SITE,
         )
 
 
@@ -88,15 +88,6 @@ def _choose_committee(site: Site, records: Sequence[SiteRecord]) -> tuple[SiteId
 def _start(site: Site, stopped: Sequence[SiteRecord]) -> str:
     names = name_some(site, [record.site for record in stopped])
     return names and f"start the agent of {names}: `systemctl start atoll` there"
-
-
-def _add_site(site: Site) -> str:
-    claims = site.identity.claims
-    place = f"--region {claims.region} --tier core --jurisdiction {folded(claims.jurisdiction)}"
-    return (
-        f"add a site that others can call, on an unmetered link: `atoll token create --name NAME {place}` here,"
-        " and `atoll join TOKEN` there"
-    )
 
 
 def _advice(code: str, evidence: str, remedy: str) -> Finding:

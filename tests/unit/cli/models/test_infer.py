@@ -174,3 +174,7 @@ def test_inputs_that_cannot_be_sent_are_told_before(
     atoll: "Atoll", gateway: type[Gateway], given: tuple[str, ...]
 ) -> None:
     assert (atoll("infer", "m", *given).code, gateway.seen) == (1, [])
+
+
+def test_json_for_curl_is_answered_with_its_inputs(atoll):
+    assert "try: write 'x=[[1, 2]]' text=hi\n" in atoll("infer", "m", '{"x": [[1,2]], "text": "hi"}').err
