@@ -4,8 +4,8 @@ python tests/process/page_pictures.py [--minutes 60] [--folder DIR] [--network 1
 
 The sites serve three models to a client for so long, and train once. A folder keeps them and their histories for the
 next run. The upgrade is one of eight further sites, to a package that has the same code under another number.
-``attention.webp`` and ``device.webp`` are not made here: they show ``examples/factory`` after its third week, with one
-more failing reading at each plant.
+``device.webp`` is not made here: it shows ``examples/factory`` after its third week, with one more failing reading at
+each plant. ``attention.webp`` is the ``first.png`` that ``streams/test_devices_page_process.py`` writes.
 """
 
 import argparse

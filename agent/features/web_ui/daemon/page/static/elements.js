@@ -101,7 +101,7 @@ export const someNames = (names) => names.slice(0, NAMED_MAX).join(", ") + (name
  * @param {{unanswered?: Api.Unanswered[]}} answer
  */
 export const unansweredText = ({ unanswered = [] }) => unanswered.map((group) => `No response from ${someNames(group.sites)}: ${unansweredWhy(group)}.`).join(" ");
-/** @param {Api.Unanswered} unanswered */
+/** @param {Pick<Api.Unanswered, "sites" | "why">} unanswered */
 export const unansweredWhy = ({ sites, why }) => (sites.length > 1 ? why.replace(/^it /, "each ") : why);
 
 /** A state with its symbol: colour alone would not tell it to everyone. `kind`: good, warning, bad, off or unknown. */

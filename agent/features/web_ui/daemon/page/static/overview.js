@@ -43,6 +43,8 @@ function verdict({ sites, models, traffic }) {
   if (!sites || !models || !traffic) return badge("unknown", "Not everything has been read yet");
   if (sites.counts.unknown) return badge("unknown", `No known problem, but no report from ${plural(sites.counts.unknown, "site")}`);
   if (traffic.counted < traffic.site_count) return badge("unknown", `No known problem, but requests are not counted at ${plural(traffic.site_count - traffic.counted, "site")}`);
+  const idle = models.filter((one) => one.kind !== "good").length;
+  if (idle) return badge("unknown", `No known problem, but no site has loaded ${plural(idle, "model")}`);
   return badge("good", "Sites and models are healthy");
 }
 

@@ -1,6 +1,6 @@
 // The overview's figures of requests, each with a small chart, and the sites that they cover.
 
-import { duration, element, number, percent, plural, setChildren, setText, someNames } from "./elements.js";
+import { duration, element, number, percent, plural, setChildren, setText, someNames, unansweredWhy } from "./elements.js";
 import { areaChart } from "./plots.js";
 
 const STEPS_MIN = 6; // a minute, for the charts of a site that has only just started
@@ -37,7 +37,7 @@ function tile(name, title, format, legend = []) {
  * @param {Api.FleetTraffic} traffic
  */
 function coverage({ site_count, asked, counted, missing, fresh_s }, here) {
-  const reasons = [...Map.groupBy(missing, (one) => one.why)].map(([why, rows]) => `Not counted: ${someNames(rows.map((one) => one.name))} (${why}).`);
+  const reasons = [...Map.groupBy(missing, (one) => one.why)].map(([why, rows]) => `Not counted: ${someNames(rows.map((one) => one.name))} (${unansweredWhy({ sites: rows.map((one) => one.name), why })}).`);
   if (site_count === 1) return counted ? `Requests in the last five minutes at ${here}, the only site.` : reasons.join(" ");
   const sites = counted === site_count ? `all ${plural(site_count, "site")}` : `${number(counted)} of ${plural(site_count, "site")}`;
   const sample = asked < site_count ? ` Only a sample of ${number(asked)} is asked, so the cluster's totals are higher.` : "";
