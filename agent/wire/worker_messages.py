@@ -78,16 +78,16 @@ class LoadModel(Struct):
     version: Name
     site: Name
     """This site's name, sent as ``served_by`` in answers."""
-    sha256: Identifier
-    """Hash of the file, checked before loading."""
+    digest: Identifier
+    """The file's name as a blob, checked before loading."""
     providers: tuple[Name, ...]
     """Execution providers in order of preference."""
     golden: Annotated[str, AtMost(GOLDEN_CHARS_MAX)] = ""
     """See ``catalog_documents.ModelVersion``."""
     accuracy_min: float = 0.0
     """Required accuracy; if set, the last two descriptors hold images and labels to measure it."""
-    weights_sha256: Annotated[bytes, AtMost(32)] = b""
-    """Hash of the file with the weights; if set, it is the second descriptor. Further files follow it."""
+    weights_digest: Annotated[bytes, AtMost(32)] = b""
+    """The same for the file with the weights; if set, it is the second descriptor. Further files follow it."""
     packages: Annotated[str, AtMost(4096)] = ""
     """Folder with packages that the model's code brings; empty: none."""
     may_fuse: bool = False

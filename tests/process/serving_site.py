@@ -1,7 +1,6 @@
 """Gateway and model worker as real processes; the test plays the control process."""
 
 import contextlib
-import hashlib
 import http.client
 import json
 import os
@@ -31,6 +30,7 @@ from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.drivers.system import keystore
 from agent.foundation.errors import Unreachable
 from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.distribution.manifest import digest_of_data
 from agent.logic.identity.certificates import issue_site
 from agent.logic.identity.claims import Claims
 from agent.wire.gateway_control_messages import (
@@ -283,7 +283,7 @@ class ServingSite:
         self.send(DetachWorker(0))
 
     def load(
-        self, name: str, model: Path, version: str = "1", sha256: bytes | None = None
+        self, name: str, model: Path, version: str = "1", digest: bytes | None = None
     ) -> ModelLoaded | ModelRefused:
         assert self.worker is not None
         content = model.read_bytes()
@@ -291,12 +291,7 @@ class ServingSite:
             self.worker.channel.send(
                 TO_WORKER.pack(
                     LoadModel(
-                        model_key(name, version),
-                        name,
-                        version,
-                        self.view.name,
-                        sha256 or hashlib.sha256(content).digest(),
-                        CPU,
+                        model_key(name, version), name, version, self.view.name, digest or digest_of_data(content), CPU
                     )
                 ),
                 [file.fileno()],
@@ -348,7 +343,7 @@ class ServingSite:
             with tempfile.TemporaryFile() as file:
                 file.write(bundle)
                 file.flush()
-                digest = hashlib.sha256(bundle).digest()
+                digest = digest_of_data(bundle)
                 load = LoadModel(key, name, version, self.view.name, digest, ())
                 peer.channel.send(TO_WORKER.pack(load), [file.fileno()])
             loaded = peer.next(ModelLoaded | ModelRefused)
@@ -366,7 +361,7 @@ class ServingSite:
         with tempfile.TemporaryFile() as file:
             file.write(model)
             file.flush()
-            load = LoadModel(key, name, "1", self.view.name, hashlib.sha256(model).digest(), ())
+            load = LoadModel(key, name, "1", self.view.name, digest_of_data(model), ())
             peer.channel.send(TO_WORKER.pack(load), [file.fileno()])
         loaded = peer.next(ModelLoaded | ModelRefused)
         assert isinstance(loaded, ModelLoaded), loaded

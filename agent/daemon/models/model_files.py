@@ -42,12 +42,11 @@ class ModelFiles:
             Corruption, NotFound: the first blob that is not open is damaged or not here.
             AttemptFailed: the packages that its code brings cannot be used here.
         """
-        is_bundle, hashes = version.kind.needs_approval, list[bytes]()
+        is_bundle = version.kind.needs_approval
         # The packages that code brings reach it as a folder.
-        for digest in (version.manifest, *version.more_files) if is_bundle else version.blobs:
-            descriptor, sha256 = await self._blobs.open_checked(digest)
-            descriptors.append(descriptor)
-            hashes.append(sha256)
+        digests = (version.manifest, *version.more_files) if is_bundle else version.blobs
+        for digest in digests:
+            descriptors.append(await self._blobs.open_checked(digest))  # noqa: PERF401 - one may fail
         packages = await self._unpacked(version, descriptors[0]) if is_bundle else ""
         accuracy_min, has_floor = 0.0, False
         if judged is not None and (holdout := self._holdout(version, judged.holdout)):
@@ -58,11 +57,11 @@ class ModelFiles:
             version.name,
             version.version,
             self._site_name,
-            hashes[0],
+            digests[0],
             providers,
             version.golden,
             accuracy_min,
-            b"".join(hashes[1:2]),
+            b"".join(digests[1:2]),
             packages,
             may_fuse=version.may_fuse,
             hides_accuracy=has_floor,

@@ -6,7 +6,7 @@ import os
 import shutil
 from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import aclosing, suppress
 
 from aiohttp import web
 
@@ -15,9 +15,10 @@ from agent.daemon.api.unix_socket import peer_pid
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.storage.resumable_uploads import ResumableUploads
+from agent.daemon.storage.upload_body import read_upload
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, Busy, Corruption, Malformed, Refused, UsageError
+from agent.foundation.errors import AtollError, Busy, Corruption, Refused, UsageError
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.distribution.retention import BlobUse
@@ -30,7 +31,6 @@ UPLOADS_MAX = 4
 """More at once would only share one disk."""
 UPLOADERS_MAX = 1024
 """The latest uploads whose process is remembered; far more than the files of all pushes at one time."""
-READ_BYTES = 256 << 10
 
 
 class AdminBlobs:
@@ -79,7 +79,7 @@ class AdminBlobs:
             reserve_bytes=room.reserve_bytes,
         )
 
-    async def store_blob(self, stream: AsyncIterator[bytes]) -> StoredBlob:
+    async def store_blob(self, stream: AsyncIterator[bytes | memoryview]) -> StoredBlob:
         """Keep a blob under its digest.
 
         Raises:
@@ -139,8 +139,8 @@ class AdminBlobs:
             if uploads.locked():
                 raise Busy("too many concurrent uploads", why=f"the limit is {UPLOADS_MAX}")
             pid = peer_pid(connection) if (connection := request.get_extra_info("socket")) else 0
-            async with uploads:
-                stored = await self.store_blob(_body(request, size))
+            async with uploads, aclosing(read_upload(request, size)) as body:
+                stored = await self.store_blob(body)
             self._uploaders.append((read_digest(stored.digest), pid))
             return answer(stored)
 
@@ -169,16 +169,3 @@ def _is_running(pid: int) -> bool:
     except OSError as error:
         return not isinstance(error, ProcessLookupError)
     return True
-
-
-async def _body(request: web.Request, size: int) -> AsyncIterator[bytes]:
-    """Yield the body; a connection that breaks is an error and never a shorter blob."""
-    received = 0
-    try:
-        async for chunk in request.content.iter_chunked(READ_BYTES):
-            received += len(chunk)
-            yield chunk
-    except (web.RequestPayloadError, ConnectionError) as error:
-        raise Malformed("the upload broke off", why=f"{received:,} of {size:,} bytes") from error
-    if received != size:
-        raise Malformed("the upload broke off", why=f"{received:,} of {size:,} bytes")

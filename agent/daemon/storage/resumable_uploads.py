@@ -128,7 +128,7 @@ class ResumableUploads:
             if at != upload.bytes or (size and not piece):
                 return min(upload.bytes, size - 1)
             try:
-                await asyncio.to_thread(_write, upload.file, piece)
+                await asyncio.to_thread(upload.file.add, piece)
                 upload.bytes += len(piece)
                 if upload.bytes < size:
                     return upload.bytes
@@ -154,11 +154,6 @@ class ResumableUploads:
         if self._unfinished.get(name) is upload:
             del self._unfinished[name]
         await asyncio.to_thread(upload.file.close)
-
-
-def _write(file: IncomingBlob, piece: bytes) -> None:
-    for start in range(0, len(piece), CHUNK_BYTES):
-        file.add(piece[start : start + CHUNK_BYTES])
 
 
 def _read_count(request: web.Request, key: str) -> int:

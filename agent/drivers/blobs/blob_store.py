@@ -20,7 +20,6 @@ the site. Only the control process may write, and its transfer process into part
 import asyncio
 import contextlib
 import errno
-import hashlib
 import os
 import secrets
 from collections.abc import AsyncIterator, Container, Iterable, Sequence
@@ -228,28 +227,26 @@ class BlobStore:
                 raise
         return self.manifest(digest)
 
-    async def check(self, digest: Digest) -> bytes:
-        """Verify the whole blob; return the plain SHA-256 of its data.
+    async def check(self, digest: Digest) -> None:
+        """Verify the whole blob.
 
         Raises:
             NotFound: it is not complete here.
             Corruption: it is damaged; it becomes partial, and a fetch can repair it.
         """
-        return await asyncio.to_thread(self._verify, digest)
+        await asyncio.to_thread(self._verify, digest)
 
-    async def open_checked(self, digest: Digest) -> tuple[int, bytes]:
-        """Open the blob for reading; return the descriptor and what ``check`` returns, which may raise."""
-        sha256 = await self.check(digest)
-        return os.open(self.path(digest), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW), sha256
+    async def open_checked(self, digest: Digest) -> int:
+        """Open the blob for reading, and return the descriptor; checks and errors as ``verified_path``."""
+        return os.open(await self.verified_path(digest), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
 
-    def _verify(self, digest: Digest) -> bytes:
-        sha256, status = hashlib.sha256(), self._status(digest)
+    def _verify(self, digest: Digest) -> None:
+        status = self._status(digest)
         for index in range(len(self.fresh_manifest(digest).chunks)):
-            sha256.update(self.read_chunk(digest, index))
+            self.read_chunk(digest, index)
         if not self.is_held(digest):  # the chunks came from a partial file
             raise absent(digest)
         self._note_verified(digest, status)
-        return sha256.digest()
 
     async def verified_path(self, digest: Digest) -> Path:
         """As ``path``, but verify data that was not verified recently; errors as ``check``."""
@@ -286,25 +283,25 @@ class BlobStore:
 
     async def put_bytes(self, data: bytes) -> Digest:
         """Store ``data``; errors as ``put_file``."""
-        view = memoryview(data)
-        chunks = (bytes(view[at : at + CHUNK_BYTES]) for at in range(0, len(view), CHUNK_BYTES))
-        return self._stored(await asyncio.to_thread(self._put, chunks))
+        return self._stored(await asyncio.to_thread(self._put, [data]))
 
-    async def put_stream(self, stream: AsyncIterator[bytes], *, bytes_max: int = BLOB_BYTES_MAX) -> Digest:
+    async def put_stream(self, stream: AsyncIterator[bytes | memoryview], *, bytes_max: int = BLOB_BYTES_MAX) -> Digest:
         """Store a stream of pieces of any size; errors as ``put_file``.
 
-        Holds at most one chunk and one piece in memory.
+        Small pieces are collected up to a chunk. None is used after the next has been asked for.
         """
         writer = await self.begin_incoming(bytes_max)
         try:
             held = bytearray()
             async for piece in stream:
+                if not held and len(piece) >= CHUNK_BYTES:
+                    await asyncio.to_thread(writer.add, piece)
+                    continue
                 held += piece
-                while len(held) >= CHUNK_BYTES:
-                    await asyncio.to_thread(writer.add, bytes(held[:CHUNK_BYTES]))
-                    del held[:CHUNK_BYTES]
-            if held:
-                await asyncio.to_thread(writer.add, bytes(held))
+                if len(held) >= CHUNK_BYTES:
+                    await asyncio.to_thread(writer.add, held)
+                    held = bytearray()
+            await asyncio.to_thread(writer.add, held)
             return await self.publish(writer)
         finally:
             await asyncio.to_thread(writer.close)

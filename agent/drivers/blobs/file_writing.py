@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from agent.drivers.blobs.quota import BlobQuota
+from agent.drivers.system import linux_calls
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.disk_errors import as_store_fault, fault_of
 from agent.drivers.system.state_files import BY_UMASK, replace_file
@@ -25,6 +26,9 @@ from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.logic.distribution.manifest import Manifest, build, digest_of, encode
 from agent.wire.internal.transfers import StreamedBlob
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MESH_BODY_BYTES_MAX
+
+WRITE_BACK_BYTES = 16 << 20
+"""The disk begins to write after so many. Gigabytes at the end would hold up every other flush of the site."""
 
 
 class BlobFiles:
@@ -160,6 +164,8 @@ class IncomingBlob:
         self._bytes_max = min(bytes_max, BLOB_BYTES_MAX)
         self._bytes = 0
         self._hashes: list[bytes] = []
+        self._last_hash = hashlib.sha256()
+        """Of the chunk that is not complete yet."""
         self._is_closed = False
         self._lock = threading.Lock()
         """Protects the file from being closed while a thread still writes."""
@@ -176,30 +182,43 @@ class IncomingBlob:
             self._path.unlink(missing_ok=True)
             self._files.room.release(self._path.name)
 
-    def add(self, chunk: bytes) -> None:
-        """Append one chunk (``CHUNK_BYTES`` long, the last one shorter).
+    def add(self, piece: bytes | bytearray | memoryview) -> None:
+        """Append data of any length.
 
         Raises:
             Refused: the blob would be larger than allowed.
             StoreFault: the disk is full or broken.
         """
-        self._bytes += len(chunk)
-        if self._bytes > self._bytes_max:
+        if self._bytes + len(piece) > self._bytes_max:
             raise Refused("the blob is too large", why=f"the limit is {self._bytes_max} bytes")
-        self._files.room.require_free(len(chunk))
-        self._files.room.take(self._path.name, self._bytes)
-        self._hashes.append(hashlib.sha256(chunk).digest())
-        with self._lock:
+        self._files.room.require_free(len(piece))
+        with self._lock, as_store_fault("a blob cannot be stored"):
             if self._is_closed:  # cancelled meanwhile
                 return
-            with as_store_fault("a blob cannot be stored"):
-                _write_all(self._file, chunk)
+            self._files.room.take(self._path.name, self._bytes + len(piece))
+            rest = memoryview(piece)
+            while rest:
+                part = rest[: CHUNK_BYTES - self._bytes % CHUNK_BYTES]
+                self._append(part)
+                rest = rest[len(part) :]
+
+    def _append(self, part: memoryview) -> None:
+        """Write data that ends within the present chunk."""
+        self._last_hash.update(part)
+        _write_all(self._file, part)
+        self._bytes += len(part)
+        if not self._bytes % CHUNK_BYTES:
+            self._hashes.append(self._last_hash.digest())
+            self._last_hash = hashlib.sha256()
+        if not self._bytes % WRITE_BACK_BYTES:
+            linux_calls.start_write_back(self._file.fileno())
 
     def publish(self) -> Digest:
         """Flush and rename the file; return the blob's digest."""
         if self._is_closed:
             raise Refused("the blob was not stored", why="its stream ended early")
-        encoded = encode(Manifest(self._bytes, CHUNK_BYTES, tuple(self._hashes)))
+        last = [self._last_hash.digest()] if self._bytes % CHUNK_BYTES else []
+        encoded = encode(Manifest(self._bytes, CHUNK_BYTES, (*self._hashes, *last)))
         digest = digest_of(encoded)
         self._files.cancel_removal(digest)
         with contextlib.suppress(NotFound, Corruption):
@@ -338,7 +357,7 @@ def absent(digest: Digest) -> NotFound:
     return NotFound(f"blob {short(digest)} is not here")
 
 
-def _write_all(file: BinaryIO, data: bytes | bytearray) -> None:
+def _write_all(file: BinaryIO, data: bytes | bytearray | memoryview) -> None:
     view = memoryview(data)
     while view:
         view = view[file.write(view) :]

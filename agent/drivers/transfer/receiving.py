@@ -10,6 +10,7 @@ import ssl
 from collections import deque
 from typing import Final
 
+from agent.drivers.blobs.file_writing import WRITE_BACK_BYTES
 from agent.drivers.processes.blocking_channel import BlockingChannel, closed_error
 from agent.drivers.system import linux_calls
 from agent.drivers.system.clock import monotonic_s
@@ -23,8 +24,6 @@ REPORT_S: Final = 0.02
 """Stored chunks are reported together, at the end of their run or after this time."""
 SIGN_OF_LIFE_S: Final = 1.0
 """Interval of reports while a slow chunk arrives."""
-WRITE_BACK_BYTES: Final = 16 << 20
-"""The disk begins to write after so many. Gigabytes at the end would hold up every other flush of the site."""
 
 
 class Receiver:

@@ -58,7 +58,13 @@ def digest_of(encoded: bytes) -> Digest:
     return Digest(hashlib.sha256(encoded).digest())
 
 
-def build(chunks: Iterable[bytes], chunk_bytes: int = CHUNK_BYTES) -> Manifest:
+def digest_of_data(data: Buffer) -> Digest:
+    """Return the name that these bytes have as a blob."""
+    with memoryview(data) as view:
+        return digest_of(encode(build(view[at : at + CHUNK_BYTES] for at in range(0, len(view), CHUNK_BYTES))))
+
+
+def build(chunks: Iterable[Buffer], chunk_bytes: int = CHUNK_BYTES) -> Manifest:
     """Build the manifest from a blob's chunks.
 
     Args:

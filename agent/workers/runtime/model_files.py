@@ -10,6 +10,7 @@ from typing import Self
 from agent.drivers.model_files.joined_files import is_joined, split
 from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
+from agent.logic.distribution.manifest import digest_of_data
 from agent.wire.worker_messages import LoadModel
 
 MODEL_BYTES_MAX = 2 << 30
@@ -20,14 +21,14 @@ class Weights(Struct):
     """The external data file of a model."""
 
     descriptor: int
-    sha256: bytes
+    digest: bytes
 
 
 class Source(Struct):
     """A model's files and how to load it."""
 
     descriptor: int
-    sha256: bytes
+    digest: bytes
     name: str
     version: str
     site: str
@@ -42,10 +43,10 @@ class Source(Struct):
     @classmethod
     def from_message(cls, message: LoadModel, descriptors: Sequence[int]) -> Self:
         """Take over the first descriptor, and the second one if the model has a file of weights."""
-        digest = message.weights_sha256
+        digest = message.weights_digest
         return cls(
             descriptors[0],
-            message.sha256,
+            message.digest,
             message.name,
             message.version,
             message.site,
@@ -58,8 +59,8 @@ class Source(Struct):
     @property
     def id(self) -> str:
         """Identifies the content of the files."""
-        weights = b"" if self.weights is None else self.weights.sha256
-        return hashlib.sha256(self.sha256 + weights).hexdigest()[:32]
+        weights = b"" if self.weights is None else self.weights.digest
+        return hashlib.sha256(self.digest + weights).hexdigest()[:32]
 
     @property
     def descriptors(self) -> tuple[int, ...]:
@@ -92,7 +93,7 @@ class Source(Struct):
             content += piece
             if len(content) > size:
                 raise Malformed("the model's file grows while it is read")
-        if hashlib.sha256(content).digest() != self.sha256:
+        if digest_of_data(memoryview(content)) != self.digest:
             raise Malformed("the model's file does not match its digest")
         return bytes(content)
 
@@ -105,14 +106,14 @@ class Source(Struct):
         """
         weights = self.weights
         if weights is None and is_joined(self.descriptor):
-            weights = Weights(self.descriptor, self.sha256)
+            weights = Weights(self.descriptor, self.digest)
         if weights is None:
             yield None
             return
         if not os.fstat(weights.descriptor).st_size:
             raise Malformed("the file with the model's weights is empty")
         with mmap.mmap(weights.descriptor, 0, access=mmap.ACCESS_READ) as content:
-            if hashlib.sha256(content).digest() != weights.sha256:
+            if digest_of_data(memoryview(content)) != weights.digest:
                 raise Malformed("the file with the model's weights does not match its digest")
             yield content
 

@@ -1,7 +1,6 @@
 """The process that generates text, with a small decoder and a small gateway in the test."""
 
 import contextlib
-import hashlib
 import json
 import os
 import subprocess
@@ -20,6 +19,7 @@ from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.features.language.cli.encoder_conversion import converted_encoder, golden_of
 from agent.features.language.cli.language_conversion import GOLDEN, converted
+from agent.logic.distribution.manifest import digest_of_data
 from agent.logic.serving.fair_queue import Priority, QueueTurn
 from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, unpack_ring
 from agent.wire.worker_messages import (
@@ -124,7 +124,7 @@ class Worker:
         for content in (model, weights) if weights else (model,):
             descriptors.append(os.memfd_create("model"))
             os.write(descriptors[-1], content)
-            digests.append(hashlib.sha256(content).digest())
+            digests.append(digest_of_data(content))
         message = LoadModel(KEY, "smol", "1", "berlin", digests[0], (CUDA,), golden, 0.0, *digests[1:])
         self.channel.send(TO_WORKER.pack(message), descriptors)
         for descriptor in descriptors:

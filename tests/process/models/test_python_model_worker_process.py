@@ -1,6 +1,5 @@
 """The process that runs the code of a model, with a small gateway in the test."""
 
-import hashlib
 import io
 import json
 import os
@@ -23,6 +22,7 @@ from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.drivers.training.trainer_client import check_confined
 from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.distribution.manifest import digest_of_data
 from agent.logic.serving.fair_queue import Priority, QueueTurn
 from agent.logic.serving.shared_memory_doorbell import (
     RING_BYTES_MAX,
@@ -126,7 +126,7 @@ class Process:
         bundle = CodeBundle("serve.py", tuple(sources)).packed()
         descriptor = os.memfd_create("bundle")
         os.write(descriptor, bundle)
-        digest = hashlib.sha256(bundle).digest()
+        digest = digest_of_data(bundle)
         load = LoadModel(KEY, "reader", "1", "berlin", digest, (), golden)
         self.channel.send(TO_WORKER.pack(load), [descriptor])
         os.close(descriptor)

@@ -1,6 +1,5 @@
 """A running gateway and running workers are sent their settings again."""
 
-import hashlib
 import json
 import subprocess
 import sys
@@ -12,6 +11,7 @@ from serving_site import Peer, found, open_site, times_model
 
 from agent.daemon.models.worker_plan import find_worker
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
+from agent.logic.distribution.manifest import digest_of_data
 from agent.wire.gateway_control_messages import TO_GATEWAY
 from agent.wire.model_kinds import ONNX, UPSTREAM
 from agent.wire.worker_messages import TO_WORKER, LivenessCheck, LoadModel, ModelLoaded, ModelRefused, ModelUnreadable
@@ -50,7 +50,7 @@ def test_a_worker_lets_sessions_go_once_it_has_less_memory_for_them(tmp_path: Pa
 
 def test_the_worker_of_an_upstream_follows_it_to_another_address(tmp_path: Path) -> None:
     (file := tmp_path / "model").write_bytes(b"big/llama")
-    load = LoadModel(bytes(8), "llama", "1", "berlin", hashlib.sha256(b"big/llama").digest(), ())
+    load = LoadModel(bytes(8), "llama", "1", "berlin", digest_of_data(b"big/llama"), ())
     with SmallModelServer("qwen") as old, SmallModelServer("llama") as new, file.open() as model:
         worker = Peer(find_worker(UPSTREAM), UpstreamSettings(old.url))
         try:

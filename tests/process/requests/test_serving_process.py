@@ -257,7 +257,7 @@ def test_models_are_swapped_and_bad_ones_refused_without_harm(site: ServingSite,
     broken.write_bytes(MAGIKA.read_bytes()[:1000])
     refused = site.load("broken", broken)
     assert getattr(refused, "reason", "").startswith("the file is no ONNX model; it is cut off")
-    tampered = site.load("magika", MAGIKA, sha256=bytes(32))
+    tampered = site.load("magika", MAGIKA, digest=bytes(32))
     assert "digest" in getattr(tampered, "reason", "")
     failures: list[int] = []
     is_over = threading.Event()

@@ -277,12 +277,12 @@ async def test_a_new_worker_is_sent_what_may_end_it_last_however_small_that_is(
     assert await pair.load("bad") == bad
     turns = iter((5, 0))
 
-    async def sha256(_: Digest) -> bytes:
+    async def verified_path(digest: Digest):
         for _turn in range(next(turns)):
             await asyncio.sleep(0)
-        return bytes(32)
+        return pair.blobs.path(digest)
 
-    monkeypatch.setattr(pair.blobs, "check", sha256)
+    monkeypatch.setattr(pair.blobs, "verified_path", verified_path)
     await pair.says(0, READY)
     assert pair.loads(0)[-2:] == [good, bad]
     await pair.workers.stop()

@@ -52,7 +52,8 @@ async def test_what_is_put_is_read_back_by_any_way(tmp_path: Path, size: int) ->
     assert store.list() == [digest]
     manifest = parse(digest, store.read_manifest(digest))
     assert b"".join(store.read_chunk(digest, n) for n in range(len(manifest.chunks))) == data
-    assert await store.check(digest) == hashlib.sha256(data).digest()
+    await store.check(digest)
+    assert store.path(digest).read_bytes() == data
     assert files(tmp_path / "blobs") == [f"data/{digest.hex()}", f"manifests/{digest.hex()}"]
 
 
@@ -111,7 +112,8 @@ async def test_a_damaged_manifest_is_never_believed(tmp_path: Path) -> None:
         store.read_manifest(digest)
     assert not store.is_held(digest)
     assert await store.put_bytes(DATA) == digest
-    assert await store.check(digest) == hashlib.sha256(DATA).digest()
+    await store.check(digest)
+    assert store.path(digest).read_bytes() == DATA
 
 
 async def test_removing_leaves_nothing(tmp_path: Path) -> None:

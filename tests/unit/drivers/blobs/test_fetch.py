@@ -89,7 +89,8 @@ async def test_a_blob_is_fetched_whole(tmp_path: Path, origin: tuple[FromStore, 
     path = await store.fetch(digest, [source])
     assert path.read_bytes() == DATA
     assert source.sent == CHUNKS
-    assert await store.check(digest) == hashlib.sha256(DATA).digest()
+    await store.check(digest)
+    assert store.path(digest).read_bytes() == DATA
     await store.fetch(digest, [])
     assert source.sent == CHUNKS
 

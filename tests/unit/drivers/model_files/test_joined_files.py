@@ -1,6 +1,5 @@
 """A graph and its weights in one file."""
 
-import hashlib
 import os
 from contextlib import closing
 from pathlib import Path
@@ -12,6 +11,7 @@ from onnx import numpy_helper, parser
 
 from agent.drivers.model_files.joined_files import MAGIC, append_graph, split
 from agent.foundation.errors import Malformed
+from agent.logic.distribution.manifest import digest_of_data
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.session import ModelSession
 
@@ -26,10 +26,10 @@ def test_a_worker_runs_a_joined_file(tmp_path: Path) -> None:
     append_graph(path, graph)
     assert [*map(bytes, split(path.read_bytes()))] == [graph, weights.tobytes()]
 
-    def source(sha256: bytes) -> closing[Source]:
-        return closing(Source(os.open(path, os.O_RDONLY), sha256, "m", "1", "here", ()))
+    def source(digest: bytes) -> closing[Source]:
+        return closing(Source(os.open(path, os.O_RDONLY), digest, "m", "1", "here", ()))
 
-    with source(hashlib.sha256(path.read_bytes()).digest()) as one, one.mapped_weights() as mapped:
+    with source(digest_of_data(path.read_bytes())) as one, one.mapped_weights() as mapped:
         session = ModelSession(one.read(), "m", "1", (), weights=mapped)
     assert (session.run_plain({"x": np.ones((1, 300), np.float32)})[0] == weights + 1).all()
     with source(bytes(32)) as one, pytest.raises(Malformed, match="digest"):

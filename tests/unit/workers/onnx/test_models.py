@@ -1,6 +1,5 @@
 """Sessions are unloaded and loaded again within the memory limit, and every request is answered."""
 
-import hashlib
 import os
 import threading
 import time
@@ -15,6 +14,7 @@ import pytest
 from onnx import TensorProto, parser
 
 from agent.foundation.errors import AtollError, Busy, Malformed
+from agent.logic.distribution.manifest import digest_of_data
 from agent.logic.serving.shared_memory_doorbell import InferRing
 from agent.workers.onnx import models as inference_models
 from agent.workers.onnx import providers, session_opening
@@ -88,7 +88,7 @@ def source(folder: Path, name: str, body: str = "y = Neg(x)") -> Source:
     content = model(body)
     path = folder / name
     path.write_bytes(content)
-    return Source(os.open(path, os.O_RDONLY), hashlib.sha256(content).digest(), name, "1", "berlin", ())
+    return Source(os.open(path, os.O_RDONLY), digest_of_data(content), name, "1", "berlin", ())
 
 
 def with_weights(folder: Path, content: bytes) -> Source:
@@ -101,10 +101,10 @@ def with_weights(folder: Path, content: bytes) -> Source:
     graph, data = folder / "m", folder / "w"
     graph.write_bytes(made.SerializeToString())
     data.write_bytes(content)
-    sha256 = hashlib.sha256(graph.read_bytes()).digest()
-    weights = Weights(os.open(data, os.O_RDONLY), hashlib.sha256(content).digest())
+    digest = digest_of_data(graph.read_bytes())
+    weights = Weights(os.open(data, os.O_RDONLY), digest_of_data(content))
     descriptor = os.open(graph, os.O_RDONLY)
-    return Source(descriptor, sha256, "m", "1", "berlin", (), weights=weights)
+    return Source(descriptor, digest, "m", "1", "berlin", (), weights=weights)
 
 
 def work(key: bytes) -> Work:
@@ -193,7 +193,7 @@ def test_a_refused_model_leaves_the_former_one_in_service(models: ModelLoader, t
     with pytest.raises(Malformed):
         models.add(b"a", broken)
     (tmp_path / "text").write_bytes(b"no model")
-    digest = hashlib.sha256(b"no model").digest()
+    digest = digest_of_data(b"no model")
     descriptor = os.open(tmp_path / "text", os.O_RDONLY)
     with pytest.raises(LoadRefused):
         models.add(b"a", Source(descriptor, digest, "a", "1", "berlin", ()))

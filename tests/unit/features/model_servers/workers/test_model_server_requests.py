@@ -1,7 +1,6 @@
 """The worker that asks a model server, in threads, between the gateway's own end and a small server."""
 
 import asyncio
-import hashlib
 import json
 import os
 import threading
@@ -17,6 +16,7 @@ from agent.features.model_servers.drivers.model_server_client import ModelServer
 from agent.features.model_servers.workers import server_pool
 from agent.features.model_servers.workers.model_server_proxy import ModelServerWorker
 from agent.gateway.core.worker_link import WorkerLink
+from agent.logic.distribution.manifest import digest_of_data
 from agent.wire.worker_messages import FROM_WORKER, TO_WORKER, AttachGateway, LoadModel, ModelLoaded, ModelRefused
 from agent.workers.runtime import request_state
 from agent.workers.runtime.control_channel import ControlChannel
@@ -53,7 +53,7 @@ class Worker:
         content = upstream.encode()
         descriptor = os.memfd_create("model")
         os.write(descriptor, content)
-        digest = hashlib.sha256(content).digest()
+        digest = digest_of_data(content)
         message = LoadModel(KEY, "llama", "1", "berlin", digest, ())
         self.channel.send(TO_WORKER.pack(message), [descriptor])
         os.close(descriptor)
