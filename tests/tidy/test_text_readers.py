@@ -111,6 +111,7 @@ MACHINES = {
     "drivers/training/trainer_client.py": {"_check_update", "read_code"},
     "drivers/blobs/file_writing.py": {"BlobFiles.read_manifest", "PartialFile.open", "file_chunks"},
     "drivers/blobs/layout_files.py": {"LayoutFiles.get", "LayoutFiles._build.opened"},
+    "drivers/transfer/sending.py": {"_read_bits"},
     "drivers/blobs/blob_store.py": {"BlobStore.read_chunk", "BlobStore.read_map"},
     "drivers/network/gateway_certificate.py": {"ServedCertificate.read"},  # of what ``read_pem`` has read
     "features/streams/drivers/mqtt_client.py": {"tls_context"},  # likewise

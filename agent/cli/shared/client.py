@@ -227,7 +227,7 @@ class AdminClient:
 
     def _connect(self, timeout_s: float, *, is_change: bool, idempotency_key: str) -> http.client.HTTPConnection:  # noqa: ARG002
         require_linux("a site on this machine", "--config and --socket name one", "use a cluster with `atoll login`")
-        connection = http.client.HTTPConnection("localhost")
+        connection = http.client.HTTPConnection("localhost", blocksize=PIECE_BYTES)
         connection.auto_open = 0  # it gets the Unix socket below, and must never open one by TCP
         try:
             connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

@@ -196,22 +196,20 @@ class IncomingBlob:
             if self._is_closed:  # cancelled meanwhile
                 return
             self._files.room.take(self._path.name, self._bytes + len(piece))
-            rest = memoryview(piece)
-            while rest:
-                part = rest[: CHUNK_BYTES - self._bytes % CHUNK_BYTES]
-                self._append(part)
-                rest = rest[len(part) :]
+            _write_all(self._file, piece)
+            if self._bytes % WRITE_BACK_BYTES + len(piece) >= WRITE_BACK_BYTES:
+                linux_calls.start_write_back(self._file.fileno())
+            self._hash(memoryview(piece))
 
-    def _append(self, part: memoryview) -> None:
-        """Write data that ends within the present chunk."""
-        self._last_hash.update(part)
-        _write_all(self._file, part)
-        self._bytes += len(part)
-        if not self._bytes % CHUNK_BYTES:
-            self._hashes.append(self._last_hash.digest())
-            self._last_hash = hashlib.sha256()
-        if not self._bytes % WRITE_BACK_BYTES:
-            linux_calls.start_write_back(self._file.fileno())
+    def _hash(self, rest: memoryview) -> None:
+        while rest:
+            part = rest[: CHUNK_BYTES - self._bytes % CHUNK_BYTES]
+            self._last_hash.update(part)
+            self._bytes += len(part)
+            if not self._bytes % CHUNK_BYTES:
+                self._hashes.append(self._last_hash.digest())
+                self._last_hash = hashlib.sha256()
+            rest = rest[len(part) :]
 
     def publish(self) -> Digest:
         """Flush and rename the file; return the blob's digest."""
