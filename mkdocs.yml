@@ -211,6 +211,7 @@ nav:
           - design/cpu-shortage.md
           - design/scaling.md
           - design/requests.md
+          - design/transfers.md
           - design/serving.md
           - design/limits.md
           - design/placement.md

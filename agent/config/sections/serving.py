@@ -205,7 +205,8 @@ class ServingSection(Struct):
 
     blob_bytes_per_s: Annotated[int, AtLeast(0, high=1 << 40)] = setting(0, ANY_ADMIN, is_live=True)
     """Bandwidth for models, parameters and updates that other sites fetch here, bytes a second, shared equally among
-    those sites. 0: no limit. Below 100,000, other sites time out before a chunk has arrived."""
+    those sites. 0: no limit. Below 100,000, other sites may time out on files under 8 MiB, and those before 0.6 on
+    all files."""
 
     gpu_memory_bytes: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN)
     """GPU memory that one loaded model may take, bytes, including the texts that it works on. 0: no limit."""

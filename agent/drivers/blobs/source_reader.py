@@ -93,6 +93,8 @@ class SourceReader:
         self._singles = 0
         self._stream_again_at, self._pause_s = -math.inf, 0.0
         self._is_coded = True
+        self._was_raw_wrong = False
+        """Whether a stream without coding has brought a wrong chunk."""
         self._is_stopped = False
         self._reported_at = self._measured_at = monotonic_s()
         self._measured_bytes = 0
@@ -185,6 +187,8 @@ class SourceReader:
                 self._source.name,
             )
         self._is_coded = False
+        if self._was_raw_wrong:  # or each chunk might come twice
+            self._streaming = None
 
     # --- streams ---------------------------------------------------------------------------------
     def _add_lane(self) -> None:
@@ -227,8 +231,8 @@ class SourceReader:
         self._dispatch()
 
     async def _follow(self, source: StreamingSource, lane: _Lane, stream: ChunkStream) -> None:
-        """Return when the stream is idle, or has the wrong coding; raises ``TimeoutError`` if the source is silent."""
-        while lane.is_coded == self._is_coded:
+        """Return when the stream is idle, or is distrusted; raises ``TimeoutError`` if the source is silent."""
+        while lane.is_coded == self._is_coded and self._streaming is not None:
             began = monotonic_s()
             try:
                 async with link_timeout(SILENCE_S, source.round_trip_s or 0.0):
@@ -253,6 +257,7 @@ class SourceReader:
         if news.missing:
             self._to.report(ChunksFailed(name, lane.take(news.missing).start, news.missing, "missing"))
         if news.wrong:
+            self._was_raw_wrong |= not lane.is_coded
             self._doubted.append(lane.take(news.wrong))
             self._dispatch()
 

@@ -22,6 +22,8 @@ _SMOOTHED_ROUND_TRIP: Final = struct.Struct("=68xI")
 """``tcpi_rtt`` of struct tcp_info (linux/tcp.h), microseconds."""
 _LAST_DATA_RECEIVED: Final = struct.Struct("=52xI")
 """``tcpi_last_data_recv`` of the same, milliseconds."""
+_BYTES_ACKNOWLEDGED: Final = struct.Struct("=120xQ")
+"""``tcpi_bytes_acked`` of the same."""
 
 
 @dataclass(slots=True)
@@ -100,6 +102,11 @@ def kernel_round_trip_s(connection: socket.socket | None) -> float:
 def kernel_silence_s(connection: socket.socket | None) -> float:
     """Return how long ago the kernel last received data on a TCP connection; 0 if unknown."""
     return _read_tcp_info(connection, _LAST_DATA_RECEIVED) / 1000
+
+
+def kernel_acknowledged_bytes(connection: socket.socket) -> int:
+    """Return how much the other end of a TCP connection has received; 0 if unknown."""
+    return _read_tcp_info(connection, _BYTES_ACKNOWLEDGED)
 
 
 def _read_tcp_info(connection: socket.socket | None, field: struct.Struct) -> int:

@@ -21,6 +21,7 @@ from agent.drivers.processes.early_start import EarlyProcess
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.cpu_starvation import patient_timeout
+from agent.drivers.system.link_timeouts import kernel_acknowledged_bytes
 from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.wire.internal.transfers import FROM_TRANSFERS, TO_TRANSFERS, StartReceiving, StartSending, StreamFailed
 
@@ -46,6 +47,11 @@ class Stream:
     def __init__(self, connection: socket.socket, channel: Channel, on_hang: Callable[[], None]) -> None:
         self._connection, self._channel, self._on_hang = connection, channel, on_hang
         self._reason = ""
+
+    @property
+    def delivered_bytes(self) -> int:
+        """What has reached the other end of the connection."""
+        return kernel_acknowledged_bytes(self._connection)
 
     def post(self, message: object) -> None:
         """Send a message to the stream's thread. If that fails, ``receive`` says so."""

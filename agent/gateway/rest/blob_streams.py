@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from aiohttp import web
 
@@ -19,7 +19,7 @@ STREAMS_PER_SITE_MAX: Final = STREAMS_MAX // 4
 REVIEW_S: Final = 0.1
 """How often each stream is checked against revocations, residencies and the blobs in use."""
 IDLE_S: Final = 120.0
-"""A stream ends if it has sent no chunk for so long. A receiver closes an idle one much sooner."""
+"""A stream ends if it has sent no byte for so long. A receiver closes an idle one much sooner."""
 
 _log = logging.getLogger("gateway")
 
@@ -84,8 +84,7 @@ class SentStreams:
         reviewing = asyncio.create_task(_review(stream, terms))
         try:
             while True:
-                async with asyncio.timeout(IDLE_S):
-                    asked = await stream.receive()
+                asked = await _next_question(stream)
                 if isinstance(asked, BasesAsked):
                     stream.post(await terms.grant_bases(asked.bases))
                 else:
@@ -93,6 +92,18 @@ class SentStreams:
         finally:
             reviewing.cancel()
             await stream.close()
+
+
+async def _next_question(stream: Stream) -> Any:
+    """Raises ``TimeoutError`` if the stream is idle, but not while one chunk takes that long."""
+    while True:
+        delivered_bytes = stream.delivered_bytes
+        try:
+            async with asyncio.timeout(IDLE_S):
+                return await stream.receive()
+        except TimeoutError:
+            if stream.delivered_bytes == delivered_bytes:
+                raise
 
 
 async def _review(stream: Stream, terms: StreamTerms) -> None:

@@ -18,7 +18,7 @@ NO_TRAINING = "[training]\nenabled = false\n"
 
 def test_a_stream_passes_a_relay_between_two_routers(tmp_path: Path) -> None:
     with internet() as net:
-        # A metered hub would take no second copy, but would not relay either. So the residency keeps the blob from it.
+        # The residency keeps the hub from fetching the blob, and becoming a source.
         hub = net.site("hub", net.server("hub"), NO_TRAINING).found("FR")
         limited = f"{NO_TRAINING}[serving]\nblob_bytes_per_s = {6 * MIB}\n"
         shops = [net.site(name, net.shop(name, Firewall(has_random_ports=True)), limited) for name in ("east", "west")]

@@ -2,6 +2,7 @@
 
 import filecmp
 import shutil
+import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -56,7 +57,14 @@ def finish(sites: list[Daemon], data: Path, blob: str) -> None:
     assert filecmp.cmp(blob_path(sites[1], blob), data, shallow=False)
 
 
-def wait_for_end(sites: list[Daemon], blob: str) -> None:
+def check_that_it_ends_the_stream(sites: list[Daemon], blob: str, *command: str) -> None:
+    """The receiver's control process is stopped meanwhile, so that only the sender can end it."""
+    sites[1].process.send_signal(signal.SIGSTOP)
+    try:
+        sites[0].cli(*command)
+        wait_for(lambda: not count_streams(sites[0]), 5, "the sender ends the stream", sites)
+    finally:
+        sites[1].process.send_signal(signal.SIGCONT)
     wait_for(lambda: not any(map(count_streams, sites)), 15, "the stream ends", sites)
     before = stored_chunks(sites[1], blob)
     time.sleep(1.5)
@@ -119,12 +127,16 @@ def test_a_changed_residency_ends_a_stream(sites: list[Daemon], tmp_path: Path) 
     berlin.cli("trust", "group", "EU", "DE,FR", *secret)
     _, blob = begin(sites, tmp_path / "resident", "--residency", "EU")
     assert "paris" in berlin.cli("audit", "report", "--json").stdout
-    berlin.cli("trust", "group", "EU", "DE", *secret)
-    wait_for_end(sites, blob)
+    check_that_it_ends_the_stream(sites, blob, "trust", "group", "EU", "DE", *secret)
+
+
+def test_a_removed_model_ends_a_stream(sites: list[Daemon], tmp_path: Path) -> None:
+    _, blob = begin(sites, tmp_path / "removed")
+    sites[0].cli("model", "remove", "removed:1", "--yes")
+    wait_for(lambda: not any(map(count_streams, sites)), 10, "the stream ends", sites)
+    assert not blob_path(sites[1], blob).exists()
 
 
 def test_a_revocation_ends_a_stream(sites: list[Daemon], tmp_path: Path) -> None:
     _, blob = begin(sites, tmp_path / "revoked")
-    sites[0].cli("site", "revoke", "paris", "--yes")
-    wait_for(lambda: not count_streams(sites[0]), 5, "the sender ends the stream", sites)
-    wait_for_end(sites, blob)
+    check_that_it_ends_the_stream(sites, blob, "site", "revoke", "paris", "--yes")

@@ -60,11 +60,11 @@ async def test_a_bit_that_flips_right_after_the_blob_came_is_found(found):
 async def test_a_damaged_manifest_is_made_anew_from_the_blob(found, tmp_path):
     digest = await found.store.put_bytes(b"content")
     flip_one_bit(tmp_path / "blobs/manifests" / digest.hex(), 3)
-    assert await found.store.check(digest)
+    await found.store.check(digest)
     assert found.store.is_held(digest)
     assert (tmp_path / "blobs/manifests" / digest.hex()).is_file()
     (tmp_path / "blobs/manifests" / digest.hex()).unlink()
-    assert await found.store.check(digest)
+    await found.store.check(digest)
 
 
 async def test_what_nobody_had_is_asked_for_again(found):

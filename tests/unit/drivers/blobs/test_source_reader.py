@@ -123,13 +123,18 @@ async def test_the_sender_is_asked_again_for_a_wrong_chunk_and_only_a_second_one
     assert await rig.settled(2) == {"stored": [0], outcome: [1]}
 
 
-async def test_a_chunk_that_was_wrong_in_its_stream_only_ends_the_coding(rig):
+async def test_a_chunk_that_was_wrong_in_its_stream_only_ends_the_coding_and_a_second_the_streams(rig):
     first = await rig.stream(4)
     first.news.put_nowait(Received(1024, wrong=1))
     assert await rig.settled(1) == {"stored": [0]}
     first.news.put_nowait(Received(1024, stored=1))
     await until(lambda: len(rig.source.opened) == 2)
     assert [(stream.is_coded, stream.runs) for stream in rig.source.opened] == [(True, [(0, 4)]), (False, [(2, 2)])]
+    for news in (Received(1024, wrong=1), Received(10)):
+        rig.source.opened[1].news.put_nowait(news)
+        await asyncio.sleep(1)
+    assert await rig.settled(4) == {"stored": [0, 1, 2, 3]}
+    assert (rig.source.singles, len(rig.source.opened)) == ([0, 2, 3], 2)
 
 
 async def test_a_stream_is_given_up_only_when_it_is_silent(rig):

@@ -52,7 +52,6 @@ class Ends:
             finally:
                 await self.receiving.close()
                 await self.granting
-                await self.sending.close()
 
     async def _grant(self):
         """Return why the sender has ended."""
@@ -61,6 +60,7 @@ class Ends:
                 self.turns += 1
                 self.sending.post(TurnGranted(min(asked.bytes, self.turn_bytes)))
         except Unreachable as error:
+            await self.sending.close()
             return str(error)
 
     async def fetch(self, first, count):
