@@ -18,14 +18,14 @@ NO_TRAINING = "[training]\nenabled = false\n"
 
 def test_a_stream_passes_a_relay_between_two_routers(tmp_path: Path) -> None:
     with internet() as net:
-        # The residency keeps the hub from fetching the blob, and becoming a source.
-        hub = net.site("hub", net.server("hub"), NO_TRAINING).found("FR")
+        # Its quota keeps the hub from fetching the blob, and becoming a source.
+        hub = net.site("hub", net.server("hub"), f"{NO_TRAINING}[storage]\nblob_bytes_max = {MIB}\n").found()
         limited = f"{NO_TRAINING}[serving]\nblob_bytes_per_s = {6 * MIB}\n"
         shops = [net.site(name, net.shop(name, Firewall(has_random_ports=True)), limited) for name in ("east", "west")]
         east, west = (shop.join(hub) for shop in shops)
         wait_for(lambda: all(len(shop.alive()) == 3 for shop in shops), 60, "all meet", shops)
         model = write_large_model(tmp_path / "relayed", 24)
-        key = ("--admin-key", str(hub.identity_dir / "admin.key"), "--residency", "DE")
+        key = ("--admin-key", str(hub.identity_dir / "admin.key"))
         before = hub.machine.traffic_bytes()
         blob = push(east, model, west, more=key)
         wait_for(lambda: stored_chunks(west, blob) > 8 and all(map(count_streams, shops)), 60, "a stream runs", shops)

@@ -88,7 +88,11 @@ class Rig:
 
 
 @pytest.fixture
-async def rig():
+async def rig(monkeypatch):
+    async def at_once(function, *arguments):
+        return function(*arguments)
+
+    monkeypatch.setattr(asyncio, "to_thread", at_once)  # beside a thread, virtual time runs no faster than real time
     yield (made := Rig())
     made.reader.stop()
     await made.reader.wait_stopped()
