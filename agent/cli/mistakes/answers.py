@@ -48,13 +48,12 @@ def answer_wrong_usage(typed: Sequence[str], complaint: str) -> argparse.Namespa
         raise SystemExit(WRONG_USAGE)
     first, *others = suggestions
     if first.is_certain and not (others or first.purpose) and _changes_nothing(first.words):
-        print(f"atoll: running `{_write(first.words, common)}`", file=sys.stderr)
+        print(f"atoll: running `{_write(first, common)}`", file=sys.stderr)
         return parser.parse([*common, *first.words])
     error = next((found[0] for found in re.finditer(r"(?ms)^atoll[a-z -]*: error: .*", complaint)), complaint)
     print(_NEAREST_VERBS.sub("", error).rstrip(), file=sys.stderr)
     for place, suggestion in enumerate(suggestions):
-        purpose = f"  # {suggestion.purpose}" if suggestion.purpose else ""
-        print(f"  {' or' if place else 'try'}: {_write(suggestion.words, common)}{purpose}", file=sys.stderr)
+        print(f"  {' or' if place else 'try'}: {_write(suggestion, common)}", file=sys.stderr)
     raise SystemExit(WRONG_USAGE)
 
 
@@ -64,7 +63,8 @@ def explain_unknown_name(error: NotFound, args: argparse.Namespace, typed: Seque
         return error
     common, words = parser.split_common_options(typed)
     known = KnownNames(args)
-    if not (meant := _correct_name(args, words, known) or _find_other_command(args, words, known)):
+    corrected = _correct_name(args, words, known)
+    if (meant := _Suggestion(corrected) if corrected else _find_other_command(args, words, known)) is None:
         return error
     command = _write(meant, common)
     return NotFound(
@@ -101,13 +101,13 @@ def _correct_name(args: argparse.Namespace, words: Sequence[str], known: KnownNa
     return [*words[:place], name, *words[place + 1 :]]
 
 
-def _find_other_command(args: argparse.Namespace, words: Sequence[str], known: KnownNames) -> list[str]:
+def _find_other_command(args: argparse.Namespace, words: Sequence[str], known: KnownNames) -> _Suggestion | None:
     """Such as ``model logs`` for ``logs``, if the name is that of a model."""
     name = _get_text(args, "site") or _get_text(args, "model")
     if not name or known.find_model(name) is None:
-        return []
+        return None
     suggestions = (_complete(meant) for meant in match_habit(words, known))
-    return next((found.words for found in suggestions if found and found.words[0] != words[0]), [])
+    return next((found for found in suggestions if found and found.words[0] != words[0]), None)
 
 
 def _get_text(args: argparse.Namespace, argument: str) -> str:
@@ -121,5 +121,6 @@ def _changes_nothing(words: Sequence[str]) -> bool:
     return command in CHANGE_NOTHING or command.endswith(" list")
 
 
-def _write(words: Sequence[str], common: Sequence[str]) -> str:
-    return clean(shlex.join([parser.PROGRAM, *common, *words]))
+def _write(suggestion: _Suggestion, common: Sequence[str]) -> str:
+    purpose = f"  # {suggestion.purpose}" if suggestion.purpose else ""
+    return clean(shlex.join([parser.PROGRAM, *common, *suggestion.words])) + purpose

@@ -12,6 +12,7 @@ from agent.wire.model_kinds import KINDS
 
 _LEADING_OPTIONS = ("-it", "--rm")
 """As in ``docker run -it --rm NAME``."""
+_INPUTS = "NAME=VALUE"
 
 
 class Meant(NamedTuple):
@@ -33,9 +34,17 @@ def match_habit(typed: Sequence[str], known: KnownNames) -> list[Meant]:
         if len(words) < len(parts) or (rest and not rest[0].startswith("-") and not pattern.endswith("...")):
             continue
         if (values := _match(parts, words, known)) is not None:
-            lines = (command.partition("  # ") for command in commands)
-            return [Meant([word.format(**values) for word in line.split()[1:]], why, rest) for line, _, why in lines]
+            return [_fill(command, values, rest) for command in commands]
     return []
+
+
+def _fill(command: str, values: dict[str, str], rest: Sequence[str]) -> Meant:
+    line, _, purpose = command.partition("  # ")
+    words = [word.format(**values) for word in line.split()[1:]]
+    if words[-1] != _INPUTS:
+        return Meant(words, purpose, rest)
+    has_inputs = bool(rest) and "=" in rest[0]  # and not the question for a chat
+    return Meant(words[:-1], purpose, rest) if has_inputs else Meant(words, purpose, ())
 
 
 def _match(parts: Sequence[str], words: Sequence[str], known: KnownNames) -> dict[str, str] | None:
