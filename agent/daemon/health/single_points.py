@@ -55,9 +55,11 @@ def _issuer(site: Site, running: Sequence[SiteRecord], stopped: Sequence[SiteRec
 
 def _hub(site: Site, running: Sequence[SiteRecord], stopped: Sequence[SiteRecord]) -> Iterator[Finding]:
     hubs = [record.site for record in running if can_relay(record)]
-    others = [record for record in (*running, *stopped) if record.site not in hubs]
+    if len(hubs) != 1:
+        return
+    others = [record for record in (*running, *stopped) if record.site != hubs[0]]
     hidden = [record.site for record in others if is_hidden(record)]
-    if len(hubs) == 1 and hidden and len(others) > 1:  # a hub with one other site relays nothing
+    if hidden and len(others) > 1:  # a hub with one other site relays nothing
         spare = [record for record in stopped if can_relay(record)]
         yield _advice(
             "single-hub",
