@@ -7,7 +7,6 @@ from typing import Final
 
 from agent.cli.shared.local_site_folder import LocalSiteFolder
 from agent.cli.shared.local_site_settings import Sections, merge, read_lasting_settings, replace_config
-from agent.drivers.system.file_locks import FileLock
 
 CHOSEN_AT_START: Final = {
     "listen": ("grpc_port", "metrics_port", "mesh_host", "mesh_port", "data_port"),
@@ -27,6 +26,8 @@ def refresh_running_settings(config: Path) -> list[str]:
     folder = LocalSiteFolder(config.parent)
     if config != folder.config or not (config.exists() and folder.running_lock.exists()):
         return []
+    from agent.drivers.system.file_locks import FileLock  # noqa: PLC0415 - it imports only on Linux
+
     with FileLock(folder.change_lock):
         running, lasting = tomllib.loads(config.read_text(encoding="utf-8")), read_lasting_settings(folder)
         fixed = _select(running, FIXED_AT_START)

@@ -5,6 +5,7 @@ import time
 
 from agent.cli.shared.config_lookup import admin_client, config_path
 from agent.cli.shared.context_choice import chosen_context
+from agent.cli.shared.local_site_reload import refresh_running_settings
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.reporting import note
 from agent.cli.shared.site_questions import HERE, SiteAsker
@@ -53,8 +54,6 @@ def _refresh_local_site(args: argparse.Namespace) -> list[str]:
     """A site of ``atoll serve`` reads a file that is made of the user's. Return the keys that cannot change now."""
     if args.site or args.socket or chosen_context(args):
         return []
-    from agent.cli.shared.local_site_reload import refresh_running_settings  # noqa: PLC0415 - it imports only on Linux
-
     if postponed := refresh_running_settings(config_path(args)):
         note(f"atoll: only the next `atoll serve` uses {', '.join(postponed)}, unless its options say otherwise")
     return postponed
