@@ -213,6 +213,7 @@ nav:
           - design/requests.md
           - design/transfers.md
           - design/serving.md
+          - design/swarm.md
           - design/limits.md
           - design/placement.md
           - design/streams.md

@@ -25,10 +25,12 @@ from agent.foundation.errors import AtollError, Corruption, DiskFull, OutcomeUnk
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId, short
 from agent.logic.bundles.error_summary import DISK_FULL, Cause, cause_of, summary_of
+from agent.logic.distribution.fetch_events import SourceRole
 from agent.logic.federation.state import events as job
 from agent.logic.membership.events import SendGossip
 from agent.logic.site.code_permission import NOT_ALLOWED
 from agent.logic.site.site_events_and_effects import (
+    AddSources,
     Ask,
     BlobArriving,
     BlobDamaged,
@@ -54,6 +56,7 @@ from agent.logic.site.site_events_and_effects import (
     SendReply,
     SiteEffect,
     SiteEvent,
+    SourcesNeeded,
     TrustChanged,
     UnloadModel,
 )
@@ -210,6 +213,8 @@ class EffectRunner:
             case FetchBlob():
                 if self.fetches_blobs:
                     self._run(self._fetch(effect))
+            case AddSources(fetch):
+                self._blobs.add_sources(fetch.digest, *self._sources_of(fetch))
             case PauseFetch(digest):
                 self._run(self._pause_fetch(digest))
             case job.ReadBlob(digest, is_start):
@@ -358,7 +363,11 @@ class EffectRunner:
     # --- blobs -----------------------------------------------------------------------------------
     async def _fetch(self, effect: FetchBlob) -> None:
         """Fetch a blob; ends in ``BlobStored`` or ``BlobFailed``."""
-        sources = [RemoteBlobs(self._mesh, site, endpoint) for site, endpoint in effect.sources]
+        sources, metered, roles = self._sources_of(effect)
+
+        def need_sources(dry_spells: int) -> None:
+            self._feed(SourcesNeeded(effect.digest, dry_spells))
+
         pause = asyncio.timeout(None)
         arrival = asyncio.create_task(self._report_arrival(effect.digest))
         try:
@@ -366,7 +375,7 @@ class EffectRunner:
                 raise Unreachable("no living site is known to have it")
             async with pause:
                 self._fetches[pause] = effect.digest
-                await self._blobs.fetch(effect.digest, sources, effect.bytes_max, set(map(short, effect.metered)))
+                await self._blobs.fetch(effect.digest, sources, effect.bytes_max, metered, roles, need_sources)
         except (AtollError, OSError) as error:  # a disk error with one blob must not stop the site
             if not pause.expired():
                 self._feed(BlobFailed(effect.digest, str(error)))
@@ -375,6 +384,11 @@ class EffectRunner:
         finally:
             arrival.cancel()
             self._fetches.pop(pause, None)
+
+    def _sources_of(self, effect: FetchBlob) -> tuple[list[RemoteBlobs], set[str], dict[str, SourceRole]]:
+        """Return the sources, the names of the metered ones, and the roles by name."""
+        sources = [RemoteBlobs(self._mesh, site, endpoint) for site, endpoint in effect.sources]
+        return sources, set(map(short, effect.metered)), {short(site): role for site, role in effect.roles}
 
     async def _report_arrival(self, digest: Digest) -> None:
         """Feed ``BlobArriving`` once the fetch has received data."""

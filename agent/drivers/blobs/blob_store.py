@@ -22,7 +22,7 @@ import contextlib
 import errno
 import os
 import secrets
-from collections.abc import AsyncIterator, Container, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -39,6 +39,7 @@ from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, Corruption, NotFound
 from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.foundation.randomness import Rng
+from agent.logic.distribution.fetch_events import SourceRole
 from agent.logic.distribution.known_bases import KnownBases
 from agent.logic.distribution.manifest import Manifest, parse
 from agent.logic.distribution.tensor_layout import encode_layout
@@ -347,6 +348,8 @@ class BlobStore:
         sources: Sequence[ChunkSource],
         bytes_max: int = BLOB_BYTES_MAX,
         metered: Container[str] = (),
+        roles: Mapping[str, SourceRole] | None = None,
+        need_sources: Callable[[int], object] | None = None,
     ) -> Path:
         """Fetch the blob from several sources in parallel; return its path when it is complete and durable.
 
@@ -358,6 +361,8 @@ class BlobStore:
             sources: sites that may have it, at least in part; names must be unique.
             bytes_max: a larger blob is refused before its data is fetched.
             metered: names of the sources that pay for their traffic.
+            roles: of the sources that are not simply near, by name.
+            need_sources: called when the fetch should get ``add_sources``; see ``NeedSources``.
 
         Raises:
             Unreachable: the sources lack it or do not answer; the text gives each reason.
@@ -378,10 +383,18 @@ class BlobStore:
             fetch = BlobFetch(PartialFile(self._files, digest), reuse, digest, bytes_max, self._rng)
             self._fetches[digest] = fetch
             fetch.start(partial(self._forget, digest, fetch))
-        fetch.add(sources, metered)
+        fetch.need_sources = need_sources or fetch.need_sources
+        fetch.add(sources, metered, roles)
         await fetch.wait()
         self._note_verified(digest, self._status(digest))
         return self.path(digest)
+
+    def add_sources(
+        self, digest: Digest, sources: Sequence[ChunkSource], metered: Container[str], roles: Mapping[str, SourceRole]
+    ) -> None:
+        """Give further sources to the blob's fetch, if one is running; see ``fetch``."""
+        if (fetch := self._fetches.get(digest)) is not None:
+            fetch.add(sources, metered, roles)
 
     def _forget(self, digest: Digest, fetch: BlobFetch) -> None:
         if self._fetches.get(digest) is fetch:

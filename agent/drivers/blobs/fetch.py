@@ -2,7 +2,8 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Collection, Container, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, assert_never
 
@@ -15,20 +16,21 @@ from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, U
 from agent.foundation.ids import Digest, short
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import Woke
-from agent.logic.distribution.fetch_schedule import (
-    SOURCES_MAX,
+from agent.logic.distribution.fetch_events import (
     AvailabilityFailed,
     AvailabilityReceived,
     Complete,
     Drop,
-    Fetch,
     FetchEffect,
     FetchEvent,
     FetchFailed,
+    NeedSources,
     RequestAvailability,
     RequestChunks,
     SourceAdded,
+    SourceRole,
 )
+from agent.logic.distribution.fetch_schedule import Fetch
 from agent.logic.distribution.manifest import Manifest, parse
 from agent.logic.distribution.tensor_layout import Layout, parse_layout
 
@@ -56,12 +58,19 @@ class BlobFetch:
         self._bytes_max = bytes_max
         self._rng = rng
         self._sources: dict[str, ChunkSource] = {}
+        """All that were ever added, so at most the cluster's members. The schedule limits those in use."""
         self._metered: set[str] = set()
+        self._roles: dict[str, SourceRole] = {}
+        self._machine: Fetch | None = None
+        self.need_sources: Callable[[int], object] = lambda _: None
+        """Called with the dry spells of each ``NeedSources``."""
         self._events: asyncio.Queue[FetchEvent | Exception] = asyncio.Queue()
         """Bounded by the running requests and ``SOURCES_MAX``."""
         self._requests: dict[asyncio.Task[None], str] = {}
         """Running questions about a source's chunks, with the source."""
         self._readers: dict[str, SourceReader] = {}
+        self._stopping: set[asyncio.Task[None]] = set()
+        """Each waits for the reader of a dropped source."""
         self._destination: Destination | None = None
         """Set when the partial file is open."""
         self._may_stream = False
@@ -84,25 +93,36 @@ class BlobFetch:
         self._task = asyncio.create_task(self._run(), name=f"fetch-{short(self._digest)}")
         self._task.add_done_callback(ended)
 
-    def add(self, sources: Sequence[ChunkSource], metered: Container[str] = ()) -> None:
-        """Add sources; ``metered``: the names of those that pay for their traffic."""
+    def add(
+        self,
+        sources: Sequence[ChunkSource],
+        metered: Container[str] = (),
+        roles: Mapping[str, SourceRole] | None = None,
+    ) -> None:
+        """Add sources; see ``BlobStore.fetch``. One that was dropped for its silence gets another chance."""
         for source in sorted(sources, key=lambda source: source.name in metered):
-            if source.name not in self._sources and len(self._sources) < SOURCES_MAX:
-                self._sources[source.name] = source
-                if source.name in metered:
-                    self._metered.add(source.name)
-                if self._destination is not None:
-                    self._add_reader(source.name, self._destination)
+            self._sources[source.name] = source
+            self._roles[source.name] = (roles or {}).get(source.name, "near")
+            if source.name in metered:
+                self._metered.add(source.name)
+            if self._destination is not None:
+                self._announce(source.name)
 
     def progress(self) -> FetchProgress:
         """Return how far it is."""
-        return self._meter.read(monotonic_s())
+        waits_for = None if self._machine is None else self._machine.waits_for
+        return replace(self._meter.read(monotonic_s()), waits_for=waits_for)
 
-    def _add_reader(self, name: str, destination: Destination) -> None:
-        source = self._sources[name]
-        reader = self._readers[name] = SourceReader(source, destination, may_stream=self._may_stream)
+    def _announce(self, name: str) -> None:
+        source, streams = self._sources[name], self._reader(name).streams
         round_trip_s = source.round_trip_s if isinstance(source, StreamingSource) else None
-        self._events.put_nowait(SourceAdded(name, name in self._metered, reader.streams, round_trip_s))
+        self._events.put_nowait(SourceAdded(name, name in self._metered, streams, round_trip_s, self._roles[name]))
+
+    def _reader(self, name: str) -> SourceReader:
+        if name not in self._readers:
+            assert self._destination is not None, "the partial file is open"
+            self._readers[name] = SourceReader(self._sources[name], self._destination, may_stream=self._may_stream)
+        return self._readers[name]
 
     def _count_bytes(self, source: str, count: int) -> None:
         self._meter.note_received(source, count, monotonic_s())
@@ -140,7 +160,7 @@ class BlobFetch:
             )
             self._destination = destination
             for name in self._best_first():
-                self._add_reader(name, destination)
+                self._announce(name)
             async with link_timeout(None) as slowest:
                 await self._chunks(manifest, held, slowest)
             await self._stop_requests()
@@ -159,6 +179,8 @@ class BlobFetch:
         await _cancel(self._requests)
         for reader in self._readers.values():
             await reader.wait_stopped()
+        if self._stopping:
+            await asyncio.wait(tuple(self._stopping))
 
     # --- the manifest ----------------------------------------------------------------------------
     async def _manifest(self) -> bytes:
@@ -236,7 +258,7 @@ class BlobFetch:
     # --- the chunks ------------------------------------------------------------------------------
     async def _chunks(self, manifest: Manifest, held: set[int], slowest: SlowestLink) -> None:
         loop = asyncio.get_running_loop()
-        machine = Fetch(chunks=len(manifest.chunks), held=held, rng=self._rng, now=loop.time())
+        machine = self._machine = Fetch(chunks=len(manifest.chunks), held=held, rng=self._rng, now=loop.time())
         effects = machine.step(Woke(), loop.time())
         while not any(self._carry_out(effect) for effect in effects):
             event: FetchEvent | Exception = Woke()
@@ -253,14 +275,13 @@ class BlobFetch:
         """Carry out an effect; True when the blob is complete, ``Unreachable`` if the fetch failed."""
         match effect:
             case RequestChunks():
-                self._readers[effect.source].request(effect.first, effect.count)
+                self._reader(effect.source).request(effect.first, effect.count)
             case RequestAvailability():
                 self._ask_availability(effect.source)
             case Drop():
-                self._readers[effect.source].stop()
-                for task, source in self._requests.items():
-                    if source == effect.source:
-                        task.cancel()
+                self._drop(effect.source)
+            case NeedSources():
+                self.need_sources(effect.dry_spells)
             case Complete():
                 return True
             case FetchFailed():
@@ -268,6 +289,15 @@ class BlobFetch:
             case _:
                 assert_never(effect)
         return False
+
+    def _drop(self, name: str) -> None:
+        if (reader := self._readers.pop(name, None)) is not None:
+            reader.stop()
+            self._stopping.add(stopping := asyncio.create_task(reader.wait_stopped()))
+            stopping.add_done_callback(self._stopping.discard)
+        for task, source in self._requests.items():
+            if source == name:
+                task.cancel()
 
     def _ask_availability(self, source: str) -> None:
         async def report() -> None:
@@ -288,7 +318,7 @@ class BlobFetch:
             return AvailabilityReceived(source, 0)
         except (AtollError, OSError) as error:
             return AvailabilityFailed(source, str(error) or type(error).__name__)
-        return AvailabilityReceived(source, available.mask, available.readers, available.place)
+        return AvailabilityReceived(source, available.mask, available.readers, available.place, available.report_bytes)
 
 
 def _stored_bytes(manifest: Manifest, missing: int) -> int:

@@ -4,6 +4,7 @@ from collections import deque
 from typing import Final
 
 from agent.foundation.frozen_struct import Struct
+from agent.logic.distribution.fetch_events import WaitReason
 
 RECENT_S: Final = 5.0
 """The rate is that of this time, and a source counts as in use if it has sent anything in it."""
@@ -23,6 +24,8 @@ class FetchProgress(Struct):
     """At which ``stored_bytes`` has grown recently."""
     wire_bytes_per_s: float
     sources: tuple[str, ...]
+    waits_for: WaitReason | None = None
+    """Why no data is on its way; None also until the manifest is here."""
 
 
 class ProgressMeter:

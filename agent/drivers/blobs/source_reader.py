@@ -20,7 +20,7 @@ from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, Busy, Corruption, NotFound, StoreFault
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId, short
-from agent.logic.distribution.fetch_schedule import BytesArrived, ChunksArrived, ChunksFailed, FetchEvent
+from agent.logic.distribution.fetch_events import BytesArrived, ChunksArrived, ChunksFailed, FetchEvent
 from agent.logic.distribution.manifest import Manifest
 from agent.wire.blob_stream import RUN_CHUNKS_MAX
 from agent.wire.internal.transfers import FetchRun, Received

@@ -2,46 +2,61 @@
 
 Rules:
 
-- Each source is asked which chunks it has, and those that are still fetching are asked repeatedly. The chunk
-  that the fewest of them have is requested first, at random among equals, so that sites that fetch at the same
-  time get different chunks and can serve each other (rarest first, Cohen 2003, "Incentives Build Robustness in
-  BitTorrent", section 2.4).
-- A source with the complete blob reports how many sites are reading it, and the index of this one. Each
-  requests only its own part, every n-th chunk, and gets the rest from the others, so that the origin's upload
-  does not grow with their number (like superseeding, Hoffman 2008, BEP 16). A site that gets nothing from the
-  others for ``STARVED_S`` requests any chunk.
-- A source gets one request at first, then more in parallel as it answers. A source that sends a wrong chunk is
-  not used again for this blob. One that does not answer is retried later, and dropped after ``FAILURES_MAX``
-  failures in a row.
-- When all missing chunks are requested, an idle source gets a second request for the oldest one, so that the
-  slowest source does not delay the end (endgame mode, same section).
-- A source that pays for its traffic is asked only for chunks that no other working source has.
-- Without progress for ``stall_s`` the fetch fails; stored chunks are kept for the next one.
+- Each source is asked which chunks it has, and those that are still fetching are asked repeatedly: often when the fetch
+  begins and ends, because then sites wait for each other, and never so often that it costs much of the traffic.
+- Each source is asked for runs of chunks (``piece_choice.py``), as many as its window allows (``request_window.py``).
+- A source that sends a wrong chunk is not used again for this blob. One that does not answer is retried later, and
+  dropped after ``FAILURES_MAX`` failures in a row.
+- When all missing chunks are requested, an idle source is asked for those that are late elsewhere, so that the slowest
+  source does not delay the end (endgame mode, Cohen 2003, "Incentives Build Robustness in BitTorrent", section 2.4).
+- When a source fails or no data comes, the fetch asks for further sources. Without data for ``stall_s`` it fails;
+  stored chunks are kept for the next one.
 
-Sets of chunks are integers whose bit ``i`` is chunk ``i``, because the largest blob has 65,536 chunks and whole
-sets are compared for each request. The driver verifies and stores each chunk before it reports
-``ChunksArrived``; the machine holds no data.
+The driver verifies and stores each chunk before it reports ``ChunksArrived``; the machine holds no data.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from math import inf
-from typing import Final, Literal, assert_never
+from typing import Final, assert_never
 
 from agent.foundation.backoff import Backoff
-from agent.foundation.frozen_struct import Struct
 from agent.foundation.link_limits import link_limit_s
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import Woke
+from agent.logic.distribution.fetch_events import (
+    AvailabilityFailed,
+    AvailabilityReceived,
+    BytesArrived,
+    ChunksArrived,
+    ChunksFailed,
+    Complete,
+    Drop,
+    FetchEffect,
+    FetchEvent,
+    FetchFailed,
+    NeedSources,
+    RequestAvailability,
+    RequestChunks,
+    SourceAdded,
+    WaitReason,
+)
+from agent.logic.distribution.fetch_source import Run, Source
+from agent.logic.distribution.missing_chunks import MissingChunks, first_run, ones, read_bits, write_bits
+from agent.logic.distribution.piece_choice import METERED_AFTER_FAILURES, PieceChoice
+from agent.logic.distribution.request_window import RequestWindow
+from agent.wire.limits import CHUNK_BYTES
 
 FAILURES_MAX: Final = 4
 """Failures in a row after which a source is dropped; about 4 s of back-off."""
 
-COPIES_MAX: Final = 2
-"""Parallel requests for one chunk, including the endgame's."""
+COPIES_MAX: Final = 3
+"""Parallel requests for one chunk, including the endgame's. The second source may be slow too."""
 
 SOURCES_MAX: Final = 32
-"""More sources do not make a fetch faster."""
+"""More sources do not make a fetch faster. A further one takes the place of one that has nothing to give."""
+
+RUNS_MAX: Final = 256
+"""Open requests at one source. Only scattered missing chunks on a long link need so many."""
 
 CHUNKS_PER_SOURCE, SPARE_SOURCE_S = 4, 1.0
 """Each source costs two connections, so a small blob begins with few sources.
@@ -49,152 +64,38 @@ CHUNKS_PER_SOURCE, SPARE_SOURCE_S = 4, 1.0
 One more source is used for each second that the fetch takes.
 """
 
-ASK_INTERVALS_S: Final = (0.1, 0.2, 0.4, 1.0)
-"""Intervals between questions to a source that is still fetching; the last one repeats. Short at first, because
-sites that fetch a blob often start together."""
-
-EMPTY_INTERVAL_S_MAX: Final = 8.0
-"""Longest interval for a source without any chunk: it may never fetch the blob."""
+BLIND_SOURCES_MAX: Final = 4
+"""The first near sources are asked for a chunk before they have said what they have, which saves a round trip."""
 
 SHARED_CHUNKS_MIN: Final = 17
 """Blobs up to 4 MiB are fetched from any source: waiting for other readers would take longer."""
 
-STARVED_S: Final = 1.0
-"""Ten times the transfer time of a chunk on a slow network."""
+ASK_INTERVAL_S_MIN, ASK_INTERVAL_S_MAX = 0.1, 2.0
+"""Between questions to a source about its chunks, unless they would cost too much."""
 
-METERED_AFTER_FAILURES: Final = 2
+EMPTY_INTERVAL_S_MAX: Final = 8.0
+"""Longest interval for a source without any chunk: it may never fetch the blob."""
+
+REPORTS_SHARE, REPORT_HEADER_BYTES, COSTLY_INTERVAL_S_MAX = 0.02, 500, 20.0
+"""The reports of all sources, with their headers, take about this share of the traffic. The interval has a limit
+because the measured rate may be low only for lack of reports."""
+
+QUEUE_S, QUEUE_S_MIN = 0.5, 0.05
+"""How long requests wait at all sources together, and at each (``request_window.py``)."""
+
+DRY_S: Final = 3.0
+"""Time without data after which further sources are asked for; one second more each time."""
+
 METERED_AFTER_S: Final = 20.0
-"""Metered sources take over from a source that has failed so often in a row, or when no chunk has come for so long."""
+"""Metered sources take over when no data has come for so long."""
 
 RETRY: Final = Backoff(first_s=0.25, max_s=4.0)
-
-
-class SourceAdded(Struct):
-    """A new source. Adding a known one again has no effect."""
-
-    source: str
-    is_metered: bool = False
-    streams: bool = False
-    """Whether it takes runs of chunks on one connection, and answers them in order."""
-    round_trip_s: float | None = None
-    """None: not measured."""
-
-
-class AvailabilityReceived(Struct):
-    """A source reported its chunks (0: none)."""
-
-    source: str
-    chunks: int
-    """Bit ``i`` is set if it has chunk ``i``."""
-    readers: int = 1
-    """Sites that recently requested parts of the blob there, including this one."""
-    place: int = 0
-    """Index of this site among them."""
-
-
-class AvailabilityFailed(Struct):
-    """A source did not report its chunks."""
-
-    source: str
-    reason: str
-
-
-class ChunksArrived(Struct):
-    """Any part of a run was verified and stored."""
-
-    source: str
-    first: int
-    count: int
-
-
-class BytesArrived(Struct):
-    """A source is sending, though no chunk is complete. To be reported about once a second."""
-
-    source: str
-
-
-class ChunksFailed(Struct):
-    """Any part of a run failed: chunks ``missing``, ``bad`` data, or no answer (``failed``)."""
-
-    source: str
-    first: int
-    count: int
-    kind: Literal["missing", "bad", "failed"]
-    reason: str = ""
-
-
-class RequestAvailability(Struct):
-    """Ask ``source`` for its chunks; report ``AvailabilityReceived`` or ``AvailabilityFailed``."""
-
-    source: str
-
-
-class RequestChunks(Struct):
-    """Request a run of chunks; report each of them once, in ``ChunksArrived`` or ``ChunksFailed``.
-
-    ``count`` is 1 for a source that does not stream.
-    """
-
-    source: str
-    first: int
-    count: int
-
-
-class Drop(Struct):
-    """Cancel all requests to ``source``."""
-
-    source: str
-
-
-class Complete(Struct):
-    """All chunks are stored."""
-
-
-class FetchFailed(Struct):
-    """The fetch failed; ``reason`` lists each source's failure."""
-
-    reason: str
-
-
-FetchEvent = (
-    SourceAdded | AvailabilityReceived | AvailabilityFailed | ChunksArrived | BytesArrived | ChunksFailed | Woke
-)
-FetchEffect = RequestAvailability | RequestChunks | Drop | Complete | FetchFailed
-
-
-@dataclass(slots=True)
-class _Source:
-    name: str
-    chunks: int
-    """Known chunks; all until the source has answered."""
-    ask_at: float
-    """Time of the next question about its chunks; infinite while one is open."""
-    is_metered: bool = False
-    is_known: bool = False
-    is_whole: bool = False
-    part: int = 0
-    """Chunks to request there: not all if other sites are reading it too."""
-    answers: int = 0
-    in_flight_max: int = 1
-    """Limit of parallel requests."""
-    in_flight: set[int] = field(default_factory=set)
-    failures: int = 0
-    retry_at: float = -inf
-    dropped: str = ""
-    """Why it was dropped; empty if it is in use."""
-
-    @property
-    def is_partial(self) -> bool:
-        """Whether it is still fetching the blob."""
-        return self.is_known and not self.is_whole and not self.dropped
 
 
 class Fetch:
     """The fetch of one blob. After ``Complete`` or ``FetchFailed``, ``is_over`` is True and events are ignored."""
 
-    def __init__(
-        self, *, chunks: int, held: Iterable[int], rng: Rng, now: float, in_flight_max: int = 4, stall_s: float = 30.0
-    ) -> None:
+    def __init__(self, *, chunks: int, held: Iterable[int], rng: Rng, now: float, stall_s: float = 30.0) -> None:
         """Start with the missing chunks.
 
         Args:
@@ -202,63 +103,61 @@ class Fetch:
             held: chunks that are already stored.
             rng: randomizes the order of requests.
             now: monotonic seconds.
-            in_flight_max: parallel requests to one source: enough to cover a round trip, few enough that a slow
-                source does not delay many chunks.
-            stall_s: time without progress after which the fetch fails.
+            stall_s: time without data after which the fetch fails.
         """
-        self._chunks = chunks
-        self._all = (1 << chunks) - 1
-        self._missing = self._all
-        for index in held:
-            self._missing &= ~(1 << index)
-        self._unasked = self._missing
-        """Missing chunks without a request."""
-        self._asked: dict[int, int] = {}
-        """Number of open requests by chunk, oldest first."""
-        self._sources: dict[str, _Source] = {}
-        self._held_by: list[int] | None = None
-        """Element ``k``: chunks that more than ``k`` partial sources have; None: to be computed."""
-        self._in_flight_max = in_flight_max
+        self._missing = MissingChunks(chunks, held)
+        self._missing_at_first = self._missing.count
+        self._is_small = chunks < SHARED_CHUNKS_MIN
+        self._sources: dict[str, Source] = {}
+        self._liars: set[str] = set()
+        """At most one for each ``SourceAdded``."""
+        self._choice = PieceChoice(self._missing, self._sources.values(), rng)
+        self._effects: list[FetchEffect] = []
         self._lan_stall_s = self._stall_s = stall_s
-        self._arrived_at = self._fed_at = now
-        """Time of the last chunk, and of the last one from a partial source."""
-        self._stepped_at = self._began_at = now
+        self._now = self._began_at = self._data_at = now
+        self._dry_at, self._dry_spells = now + DRY_S, 0
+        self._look_at = inf
+        """No source needs attention before."""
+        self._report_s = ASK_INTERVAL_S_MIN
+        """The last interval between the reports of a peer."""
         self._rng = rng
         self.is_over = False
 
     @property
     def missing(self) -> int:
         """Number of missing chunks."""
-        return self._missing.bit_count()
+        return self._missing.count
+
+    @property
+    def waits_for(self) -> WaitReason | None:
+        """Why no data is on its way; None if some is, or the fetch is over."""
+        if self.is_over:
+            return None
+        if not self._sources:
+            return "no source"
+        working = [source for source in self._sources.values() if not (source.dropped or source.failures)]
+        if any(source.in_flight for source in working):
+            return "sources fail" if self._dry_spells else None
+        offering = [source for source in working if source.is_known and source.pieces & self._missing.unasked_pieces]
+        if not all(source.is_metered for source in offering):
+            return "other sites"
+        if offering or any(source.is_metered and not source.is_known for source in working):
+            return "metered"
+        return "sources lack the rest" if any(source.is_known for source in working) else "sources fail"
 
     def step(self, event: FetchEvent, now: float) -> list[FetchEffect]:
         """Process an event at monotonic time ``now`` (seconds); return the effects."""
         if self.is_over:
             return []
-        self._stepped_at = now
-        effects: list[FetchEffect] = []
-        match event:
-            case SourceAdded():
-                if event.source not in self._sources and len(self._sources) < SOURCES_MAX:
-                    self._add(event, now)
-            case AvailabilityReceived():
-                self._availability_received(event, now)
-            case AvailabilityFailed():
-                if (source := self._sources.get(event.source)) is not None:
-                    self._failed(source, event.reason, now)
-                    source.ask_at = source.retry_at
-            case ChunksArrived():
-                for index in range(event.first, event.first + event.count):
-                    self._arrived(event.source, index, now)
-            case BytesArrived():
-                self._arrived_at = now
-            case ChunksFailed():
-                effects += self._chunks_failed(event, now)
-            case Woke():
-                pass
-            case _:
-                assert_never(event)
-        return effects + self._plan(now)
+        self._now, self._effects = now, []
+        if isinstance(event, SourceAdded):
+            self._add(event)
+        elif isinstance(event, ChunksArrived):
+            self._arrived(event)
+        elif not isinstance(event, Woke) and (source := self._sources.get(event.source)) and not source.dropped:
+            self._heard(source, event)
+        self._plan()
+        return self._effects
 
     def allow_for(self, round_trip_s: float) -> None:
         """Wait longer for progress, because a source is behind a link with this round trip."""
@@ -266,185 +165,262 @@ class Fetch:
 
     def wake_at(self) -> float:
         """Return the time of the next timer event."""
-        if self.is_over:
-            return inf
-        at = [self._arrived_at + self._stall_s]
-        if (starved_at := self._fed_at + STARVED_S) > self._stepped_at:
-            at.append(starved_at)
-        for source in self._sources.values():
-            if not source.dropped:
-                at.append(max(source.ask_at, source.retry_at))
-                if source.retry_at > -inf:
-                    at.append(source.retry_at)
-        return min(at)
+        return inf if self.is_over else min(self._data_at + self._stall_s, self._dry_at, self._look_at)
 
     # --- what happened ---------------------------------------------------------------------------
-    def _add(self, added: SourceAdded, now: float) -> None:
-        is_small = self._chunks < SHARED_CHUNKS_MIN
-        spare = len(self._sources) - (self.missing - 1) // CHUNKS_PER_SOURCE
-        begin_at = self._began_at + spare * SPARE_SOURCE_S if spare > 0 and is_small else -inf
-        self._sources[added.source] = _Source(added.source, self._all, now, added.is_metered, retry_at=begin_at)
+    def _add(self, added: SourceAdded) -> None:
+        known = self._sources.get(added.source)
+        if known is not None and not known.dropped:
+            known.role = added.role
+        elif added.source in self._liars or not (known or self._make_room()):
+            self._effects.append(Drop(added.source))
+        else:
+            window = RequestWindow(streams=added.streams, round_trip_s=added.round_trip_s)
+            chunks, pieces = self._missing.bitmap_of(self._missing.all_chunks), self._missing.all_pieces
+            source = Source(added.source, added.role, added.is_metered, window, chunks, pieces, self._now)
+            spare = len(self._sources) - (self.missing - 1) // CHUNKS_PER_SOURCE
+            if spare > 0 and self._is_small:
+                source.retry_at = self._began_at + spare * SPARE_SOURCE_S
+            self._sources[added.source] = source
+        self._sources_changed()
 
-    def _availability_received(self, event: AvailabilityReceived, now: float) -> None:
-        source = self._sources.get(event.source)
-        if source is None:
+    def _make_room(self) -> bool:
+        """Forget the most useless source if there are too many; return whether another may be added."""
+        if len(self._sources) < SOURCES_MAX:
+            return True
+        unasked = self._missing.unasked_pieces
+        useless = [one for one in self._sources.values() if one.dropped or not (one.in_flight or one.pieces & unasked)]
+        if not useless:
+            return False
+        worst = min(useless, key=lambda one: (not one.dropped, one.sent))
+        if not worst.dropped:
+            self._drop(worst, "has nothing to give")
+        del self._sources[worst.name]
+        return True
+
+    def _heard(
+        self, source: Source, event: AvailabilityReceived | AvailabilityFailed | BytesArrived | ChunksFailed
+    ) -> None:
+        match event:
+            case AvailabilityReceived():
+                self._availability_received(source, event)
+            case AvailabilityFailed():
+                source.is_asked = False
+                self._failed(source, event.reason)
+            case BytesArrived():
+                self._data_came()
+            case ChunksFailed():
+                self._chunks_failed(source, event)
+            case _:
+                assert_never(event)
+
+    def _availability_received(self, source: Source, event: AvailabilityReceived) -> None:
+        chunks = event.chunks & self._missing.all_chunks
+        source.window.answered(self._now - source.asked_at)
+        source.is_whole, source.is_empty = chunks == self._missing.all_chunks, not chunks
+        source.is_seed = source.is_whole and (source.is_seed or not source.is_known)
+        source.is_known, source.is_asked, source.failures = True, False, 0
+        source.chunks, source.pieces = self._missing.bitmap_of(chunks), self._missing.pieces_among(chunks)
+        is_shared = source.is_seed and event.readers > 1
+        source.part = self._missing.share(min(event.place, event.readers - 1), event.readers) if is_shared else None
+        is_settled = source.is_whole and (self._is_small or not source.is_seed)
+        source.ask_at = inf if is_settled else self._now + self._ask_interval_s(source, event.report_bytes)
+        self._choice.reported(source, self._now)
+        self._attend(source)
+        for other in self._sources.values():
+            if other is not source and not other.in_flight and self._choice.is_rationed(other):
+                self._attend(other)
+
+    def _ask_interval_s(self, source: Source, report_bytes: int) -> float:
+        elapsed_s = self._now - self._began_at
+        received = self._missing_at_first - self.missing
+        interval_s = min(elapsed_s / 4, EMPTY_INTERVAL_S_MAX if source.is_empty else ASK_INTERVAL_S_MAX)
+        if received and elapsed_s:
+            chunks_per_s = received / elapsed_s
+            if not source.is_empty:
+                interval_s = min(interval_s, max(self.missing / chunks_per_s / 8, (self._now - self._data_at) / 4))
+            chunks_per_s = max(chunks_per_s, source.window.chunks_per_s)
+            round_bytes = len(self._sources) * (report_bytes + REPORT_HEADER_BYTES)
+            affordable_s = round_bytes / (REPORTS_SHARE * chunks_per_s * CHUNK_BYTES)
+            interval_s = max(interval_s, min(affordable_s, COSTLY_INTERVAL_S_MAX))
+        interval_s = max(interval_s, ASK_INTERVAL_S_MIN)
+        if source.is_peer and not source.is_empty:
+            self._report_s = interval_s
+        return interval_s * self._rng.uniform(0.75, 1.25)
+
+    def _arrived(self, event: ChunksArrived) -> None:
+        if self._missing.stored(event.first, event.count):
+            self._data_came()
+        if (source := self._sources.get(event.source)) is None:
             return
-        self._held_by = None
-        source.is_known, source.failures = True, 0
-        source.chunks = event.chunks & self._all
-        source.is_whole = source.chunks == self._all
-        source.part = self._part(event.readers, event.place)
-        pause_s = ASK_INTERVALS_S[min(source.answers, len(ASK_INTERVALS_S) - 1)]
-        if not source.chunks:
-            pause_s = Backoff(pause_s, EMPTY_INTERVAL_S_MAX).pause_s(source.answers)
-        source.answers += 1
-        source.ask_at = now + pause_s * self._rng.uniform(0.5, 1.0)
-
-    def _arrived(self, name: str, index: int, now: float) -> None:
-        bit = 1 << index
-        if self._missing & bit:
-            self._missing &= ~bit
-            self._unasked &= ~bit
-            self._arrived_at = now
-        self._returned(name, index)
-        if (source := self._sources.get(name)) is not None:
+        if source.failures:
             source.failures = 0
-            if not source.is_whole:
-                self._fed_at = now
-            source.in_flight_max = min(source.in_flight_max + 1, self._in_flight_max)
+            self._choice.sources_changed()
+        in_flight, queue_s = source.in_flight, max(QUEUE_S / len(self._sources), QUEUE_S_MIN)
+        for run, chunks in source.settle(event.first, event.count):
+            source.sent += chunks.bit_count()
+            ahead = source.sent - run.sent_before
+            source.window.arrived(chunks.bit_count(), self._now - run.asked_at, ahead, in_flight, queue_s)
+        if not source.in_flight and sum(map(self._could_send, self._sources.values())) < BLIND_SOURCES_MAX:
+            source.window.open_to(2)  # with few sources, nothing else fills the link while a request travels
+        self._attend(source)
 
-    def _chunks_failed(self, event: ChunksFailed, now: float) -> list[FetchEffect]:
-        for index in range(event.first, event.first + event.count):
-            self._returned(event.source, index)
-        source = self._sources.get(event.source)
-        if source is None:
-            return []
+    def _could_send(self, source: Source) -> bool:
+        return not source.dropped and bool(source.in_flight or source.pieces & self._missing.unasked_pieces)
+
+    def _data_came(self) -> None:
+        self._data_at, self._dry_at, self._dry_spells = self._now, self._now + DRY_S, 0
+
+    def _chunks_failed(self, source: Source, event: ChunksFailed) -> None:
+        settled = list(source.settle(event.first, event.count))
+        for run, chunks in settled:
+            self._missing.release(run.first, chunks)
         match event.kind:
             case "bad":
-                source.dropped = f"sent a wrong chunk {event.first}"
-                for index in tuple(source.in_flight):
-                    self._returned(source.name, index)
-                self._held_by = None
-                return [Drop(source.name)]
+                self._liars.add(source.name)
+                self._drop(source, f"sent a wrong chunk {event.first}")
+                self._effects.append(NeedSources(0))
             case "missing":
-                # Without a list of its chunks, the source is not tried at random again.
-                source.chunks &= ~(((1 << event.count) - 1) << event.first) if source.is_known else 0
-                source.is_whole = False
-                source.in_flight_max = 1
-                self._held_by = None
+                self._lacks(source, settled)
             case "failed":
-                self._failed(source, event.reason, now)
+                # A broken connection fails all of its requests, which is one failure.
+                if any(run.asked_at >= source.retry_at for run, _ in settled):
+                    self._failed(source, event.reason)
             case _:
                 assert_never(event.kind)
-        return []
+        self._sources_changed()
 
-    def _failed(self, source: _Source, reason: str, now: float) -> None:
+    def _lacks(self, source: Source, settled: list[tuple[Run, int]]) -> None:
+        for run, chunks in settled:
+            write_bits(source.chunks, run.first, chunks, value=False)
+        if not source.is_known:  # without a list of its chunks, it is not tried at random again
+            source.pieces = 0
+        elif source.is_whole:
+            if not source.is_asked:
+                source.ask_at = min(source.ask_at, self._now + ASK_INTERVAL_S_MAX)
+            source.is_whole, source.is_seed, source.part = False, False, None
+        source.window.close()
+
+    def _failed(self, source: Source, reason: str) -> None:
         source.failures += 1
-        source.in_flight_max = 1
-        rest_s = RETRY.pause_s(source.failures)
-        source.retry_at = now + rest_s * self._rng.uniform(0.5, 1.0)
+        source.window.close()
+        source.retry_at = self._now + RETRY.pause_s(source.failures) * self._rng.uniform(0.5, 1.0)
+        if not source.is_asked:  # an answer shows that it is only busy
+            source.ask_at = source.retry_at
+        if source.failures == METERED_AFTER_FAILURES:
+            self._effects.append(NeedSources(0))
         if source.failures >= FAILURES_MAX:
-            source.dropped = reason or "does not respond"
-            self._held_by = None
+            self._drop(source, reason or "does not respond")
+        self._sources_changed()
 
-    def _returned(self, name: str, index: int) -> None:
-        source = self._sources.get(name)
-        if source is None or index not in source.in_flight:
-            return
-        source.in_flight.discard(index)
-        left = self._asked.pop(index) - 1
-        if left:
-            self._asked[index] = left
-        else:
-            self._unasked |= self._missing & (1 << index)
+    def _drop(self, source: Source, reason: str) -> None:
+        source.dropped = reason
+        for run in source.runs:
+            self._missing.release(run.first, run.awaited)
+        source.runs, source.in_flight = [], 0
+        self._effects.append(Drop(source.name))
+
+    def _sources_changed(self) -> None:
+        self._choice.sources_changed()
+        self._look_at = self._now
 
     # --- what to do ------------------------------------------------------------------------------
-    def _plan(self, now: float) -> list[FetchEffect]:
-        if not self._missing:
-            self.is_over = True
-            return [Complete()]
+    def _plan(self) -> None:
+        if not self.missing:
+            self._end(Complete())
+        elif self._now >= self._data_at + self._stall_s:
+            self._end(FetchFailed(self._why()))
+        else:
+            if self._now >= self._dry_at:
+                self._dry_spells += 1
+                self._dry_at = self._now + DRY_S + self._dry_spells
+                self._effects.append(NeedSources(self._dry_spells))
+                self._look_at = self._now
+            while self._now >= self._look_at and not self.is_over:  # twice if the endgame begins
+                self._attend_all()
+
+    def _end(self, outcome: Complete | FetchFailed) -> None:
+        self.is_over = True
+        self._effects = [*(effect for effect in self._effects if isinstance(effect, Drop)), outcome]
+
+    def _attend_all(self) -> None:
         usable = [source for source in self._sources.values() if not source.dropped]
-        if now >= self._arrived_at + self._stall_s or (self._sources and not usable):
-            self.is_over = True
-            return [FetchFailed(self._why())]
-        effects: list[FetchEffect] = []
-        # Partial sources first, to spare those with the complete blob; among equals the least busy.
-        for source in sorted(usable, key=lambda candidate: (candidate.is_whole, len(candidate.in_flight))):
-            if source.retry_at <= now and not self._missing & self._allowed(source, now):
-                source.retry_at = now + RETRY.first_s  # even the question about its chunks costs money
-            if source.retry_at <= now:
-                source.retry_at = -inf
-                if source.ask_at <= now:
-                    source.ask_at = inf
-                    effects.append(RequestAvailability(source.name))
-                self._ask(source, effects, now)
-        return effects
+        if self._sources and not usable:
+            self._end(FetchFailed(self._why()))
+        self._look_at = inf
+        # Peers first, to spare the seeds; among equals the least busy.
+        for source in sorted(usable, key=lambda candidate: (candidate.is_seed, candidate.in_flight)):
+            self._attend(source)
 
-    def _allowed(self, source: _Source, now: float) -> int:
-        """Return the chunks for which a source may be asked."""
-        chunks = self._all
-        if source.is_metered and now < self._arrived_at + METERED_AFTER_S:
-            for other in self._sources.values():
-                if not (other.is_metered or other.dropped or other.failures >= METERED_AFTER_FAILURES):
-                    chunks &= ~other.chunks
-        return chunks
+    def _attend(self, source: Source) -> None:
+        """Send a source the requests that are due, and note when it needs attention again."""
+        if source.dropped or not self.missing:
+            return
+        now, allowed = self._now, self._missing.all_pieces
+        if source.is_metered and now < self._data_at + METERED_AFTER_S:
+            allowed = self._choice.only_at_metered()
+        if source.retry_at > now:
+            source.look_at = source.retry_at
+        elif source.is_metered and not allowed & self._missing.unasked_pieces and allowed != self._missing.all_pieces:
+            source.look_at = self._data_at + METERED_AFTER_S  # even the question about its chunks costs money
+        else:
+            if source.ask_at <= now:
+                source.ask_at, source.asked_at, source.is_asked = inf, now, True
+                self._effects.append(RequestAvailability(source.name))
+            source.look_at = source.ask_at
+            if source.is_known or self._may_ask_blindly(source):
+                self._request(source, allowed)
+        self._look_at = min(self._look_at, source.look_at)
 
-    def _ask(self, source: _Source, effects: list[FetchEffect], now: float) -> None:
-        while len(source.in_flight) < source.in_flight_max:
-            index = self._next(source, now)
-            if index is None:
+    def _may_ask_blindly(self, source: Source) -> bool:
+        if self._is_small:
+            return True
+        is_spared = source.role == "far" and len(self._sources) > 1
+        return not is_spared and source.name in list(self._sources)[:BLIND_SOURCES_MAX]
+
+    def _request(self, source: Source, allowed: int) -> None:
+        missing, window = self._missing, source.window
+        if not missing.unasked_pieces:
+            if not source.in_flight and allowed == missing.all_pieces:
+                self._repeat_late_requests(source)
+            return
+        while source.in_flight + window.run_chunks <= window.size and len(source.runs) < RUNS_MAX:
+            wanted = missing.unasked_pieces & source.pieces & allowed
+            if wanted and not (self._is_small or self._dry_spells):  # a dry fetch counts on nobody
+                wanted = self._choice.rationed(source, wanted, self._now, self._report_s)
+            if not wanted:
                 break
-            source.in_flight.add(index)
-            self._unasked &= ~(1 << index)
-            self._asked[index] = self._asked.get(index, 0) + 1
-            effects.append(RequestChunks(source.name, index, 1))
+            best = self._choice.rarest(wanted)
+            piece = self._choice.first_of(best, source)
+            if (run := missing.take_run(piece, best, source.chunks, window.run_chunks)) is None:
+                source.pieces &= ~(1 << piece)  # it has only a part of the piece
+                self._choice.sources_changed()
+            else:
+                source.request(*run, self._now)
+                self._effects.append(RequestChunks(source.name, *run))
+        if not missing.unasked_pieces:
+            self._look_at = self._now  # the endgame begins
 
-    def _next(self, source: _Source, now: float) -> int | None:
-        offered = source.chunks & self._allowed(source, now)
-        wanted = self._unasked & offered
-        is_starved = now >= self._fed_at + STARVED_S
-        is_shared = source.is_whole and source.part != self._all and not is_starved
-        if is_shared:
-            wanted &= source.part & ~self._availability()[0]
-        for held_by_more in self._availability():
-            if rarest := wanted & ~held_by_more:
-                return self._any_of(rarest)
-        if source.in_flight or is_shared:
-            return None  # the endgame uses idle sources only, and no shared ones
-        for index, copies in self._asked.items():
-            if copies < COPIES_MAX and (offered & self._missing) >> index & 1:
-                return index
-        return None
-
-    def _availability(self) -> list[int]:
-        """Element ``k``: chunks that more than ``k`` partial sources have; the last is empty."""
-        if self._held_by is None:
-            counted: list[int] = []
-            for source in self._sources.values():
-                if not source.is_partial or source.is_metered:
-                    continue
-                carried = source.chunks
-                for level, chunks in enumerate(counted):
-                    counted[level], carried = chunks | carried, chunks & carried
-                if carried:
-                    counted.append(carried)
-            self._held_by = [*counted, 0]
-        return self._held_by
-
-    def _part(self, readers: int, place: int) -> int:
-        """Return this site's part: all chunks with ``index % readers == place``."""
-        if readers <= 1 or self._chunks < SHARED_CHUNKS_MIN:
-            return self._all
-        times = -(-self._chunks // readers)
-        firsts = ((1 << (readers * times)) - 1) // ((1 << readers) - 1)
-        return firsts << place & self._all
-
-    def _any_of(self, chunks: int) -> int:
-        """Return one of the chunks: the first after a random position."""
-        begin = self._rng.randrange(self._chunks)
-        if not (found := chunks >> begin):
-            begin, found = 0, chunks
-        return begin + (found & -found).bit_length() - 1
+    def _repeat_late_requests(self, idle: Source) -> None:
+        """Ask an idle source for chunks that it would have sent twice over since they were requested elsewhere."""
+        if not idle.pieces:
+            return
+        late_s = SPARE_SOURCE_S if idle.window.delay_s is None else max(2 * idle.window.delay_s, ASK_INTERVAL_S_MIN)
+        runs = [run for other in self._sources.values() for run in other.runs if run.copy < COPIES_MAX]
+        for run in sorted(runs, key=lambda run: run.asked_at):
+            span = run.awaited.bit_length()
+            chunks = run.awaited & ~run.repeated & self._missing.missing_in(run.first, span)
+            chunks &= read_bits(idle.chunks, run.first, span)
+            if chunks and self._now < run.asked_at + late_s:
+                idle.look_at = min(idle.look_at, run.asked_at + late_s)
+                return
+            while chunks and idle.in_flight < idle.window.size and len(idle.runs) < RUNS_MAX:
+                offset, count = first_run(chunks)
+                count = min(count, idle.window.run_chunks)
+                chunks ^= ones(count) << offset
+                run.repeated |= ones(count) << offset
+                idle.request(run.first + offset, count, self._now, run.copy + 1)
+                self._effects.append(RequestChunks(idle.name, run.first + offset, count))
 
     def _why(self) -> str:
         if not self._sources:

@@ -11,6 +11,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.logic.catalog.rollout_checks import RequestCounts
+from agent.logic.distribution.fetch_events import SourceRole
 from agent.logic.federation.state import events as job
 from agent.logic.federation.state.events import JobEvent
 from agent.logic.identity.certificates import Identity
@@ -114,6 +115,13 @@ class BlobArriving(Struct):
     """A fetch that takes a while has received data. That holds until its ``BlobStored`` or ``BlobFailed``."""
 
     digest: Digest
+
+
+class SourcesNeeded(Struct):
+    """A running fetch should get further sources; see ``NeedSources``."""
+
+    digest: Digest
+    dry_spells: int
 
 
 class BlobDamaged(Struct):
@@ -349,6 +357,7 @@ SiteEvent = (
     | TrustSubmitted
     | TrustFetched
     | BlobArriving
+    | SourcesNeeded
     | BlobDamaged
     | BlobsFull
     | CollectRequested
@@ -412,6 +421,14 @@ class FetchBlob(Struct):
     bytes_max: int = BLOB_BYTES_MAX
     metered: frozenset[SiteId] = frozenset()
     """The sources that pay for their traffic."""
+    roles: tuple[tuple[SiteId, SourceRole], ...] = ()
+    """Of the sources that are not simply near."""
+
+
+class AddSources(Struct):
+    """Give the sources of ``fetch`` to the running fetch of its blob, if there still is one. No event follows."""
+
+    fetch: FetchBlob
 
 
 class PauseFetch(Struct):
@@ -532,6 +549,7 @@ SiteEffect = (
     | Ask
     | SendReply
     | FetchBlob
+    | AddSources
     | PauseFetch
     | LoadModel
     | UnloadModel

@@ -26,7 +26,7 @@ from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.events import LocalChanged
 from agent.logic.membership.member import Member
 from agent.logic.membership.swim import Swim
-from agent.logic.site.models.blob_search import LocationHints
+from agent.logic.site.models.blob_search import LocationHints, count_begun
 from agent.logic.site.models.model_and_blob_reconciliation import SiteBlobs
 from agent.logic.site.restored_state import Program
 from agent.logic.site.site_events_and_effects import LogMessage, OrderInstaller, Persist, ReportHealth, SiteEffect
@@ -414,9 +414,10 @@ class SiteUpgrade:
         self._fetch_at = NEVER  # until it fails
         have = [site for site, peer in self._peers.items() if peer.stage in _BEGUN]
         origins = [SiteId(release.source)] if release.source else []
-        fetchers = [site for wave in self.planned_waves(release, self._peers) for site in wave]
+        planned = self.planned_waves(release, self._peers)
+        fetchers = [site for wave in planned for site in wave]
         fetchers += [site for site, peer in self._peers.items() if peer.trial and peer.trial.waits_for_window]
-        leads = LocationHints((), origins, lambda: have, fetchers)
+        leads = LocationHints((), origins, lambda: have, fetchers, begun=count_begun(planned, self._me))
         self._site_blobs.search.find(
             Digest(build.manifest), leads, build.bytes, lambda at: self._waits_for_hours(release, at)
         )

@@ -6,15 +6,15 @@ from functools import partial
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.catalog.catalog import Catalog
 from agent.logic.catalog.deployment_site_matching import place_of, selects
-from agent.logic.catalog.rollout import in_order
+from agent.logic.catalog.rollout import in_order, is_rollout, waves
 from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.swim import Swim
 from agent.logic.serving.named.model_names import load_version
 from agent.logic.site.jobs import SiteJobs
-from agent.logic.site.models.blob_search import LocationHints
+from agent.logic.site.models.blob_search import FileSet, LocationHints, count_begun
 from agent.logic.site.models.trained_versions import version_names
 from agent.logic.site.models.version_selection import ModelVersions
-from agent.wire.catalog_documents import Deployment, Job, ModelVersion
+from agent.wire.catalog_documents import Deployment, Job, Key, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 
 
@@ -37,7 +37,15 @@ class BlobLocationHints:
         origins = (*_named(version.origin), *(() if job is None else self._keepers(job)))
         fetchers = [] if is_alone else in_order(f"{version.name}:{version.version}", self._wanting(version, job))
         holders = partial(self._serving, model_key(version.name, version.version))
-        return LocationHints(version.residency, origins, holders, fetchers, partial(self._guesses, version))
+        return LocationHints(
+            version.residency,
+            origins,
+            holders,
+            fetchers,
+            partial(self._guesses, version),
+            begun=self._count_begun(version, fetchers),
+            file_set=FileSet(model_key(version.name, version.version), len(version.blobs), version.bytes),
+        )
 
     def of_job(self, job: Job) -> LocationHints:
         """For the files that were submitted with a job, perhaps at a site outside of its residency."""
@@ -56,6 +64,16 @@ class BlobLocationHints:
         machines = self._site_jobs.machines.values()
         keepers = [site for machine in machines if machine.needs(digest) for site in self._keepers(machine.job)]
         return LocationHints(residency, guesses=lambda: keepers)
+
+    def _count_begun(self, version: ModelVersion, fetchers: list[SiteId]) -> int | None:
+        entry = self._catalog.get(Key("deployment", version.name))
+        deployment = entry.body if entry else None
+        if not (isinstance(deployment, Deployment) and deployment.version == version.version):
+            return None
+        if deployment.rollout is None or not is_rollout(deployment):
+            return None
+        planned = waves(deployment.rollout, f"{version.name}:{version.version}", fetchers)
+        return count_begun(planned, self._swim.record.site)
 
     def _publisher(self, version: ModelVersion) -> Job | None:
         """The job that has published a version, if one has."""

@@ -173,7 +173,7 @@ class SiteBlobs:
             replace_machine=self._use_placement,
         )
         self._use_placement(scaling(host, now))
-        self.search = BlobSearch(swim, identities, rng, emit, ask)
+        self.search = BlobSearch(swim, identities, rng, emit, ask, claims.region)
         self.leads = BlobLocationHints(catalog, swim, identities, site_jobs, self.versions)
         self.spare_files = SpareFiles(
             spare_files,

@@ -11,7 +11,7 @@ from agent.drivers.blobs import fetch, quota
 from agent.drivers.blobs.blob_store import BlobStore, ChunkSource
 from agent.foundation.errors import Corruption, NotFound, Refused, StoreFault, Unreachable
 from agent.foundation.ids import Digest
-from agent.logic.distribution import fetch_schedule
+from agent.logic.distribution import fetch_schedule, piece_choice
 from agent.logic.distribution.chunk_availability import ChunkAvailability
 from agent.logic.distribution.fetch_schedule import SHARED_CHUNKS_MIN
 from agent.logic.distribution.manifest import build, encode
@@ -212,10 +212,25 @@ async def test_two_callers_share_one_fetch(tmp_path: Path, origin: tuple[FromSto
         await first
 
 
+async def test_a_fetch_whose_source_hangs_asks_for_another_and_goes_on(tmp_path, origin) -> None:
+    source, digest = origin
+    source.gate = asyncio.Event()
+    store, second, waited_for = sink(tmp_path), FromStore(source.store, "second"), []
+
+    def need_sources(_dry_spells: int) -> None:
+        waited_for.append(store.progress(digest).waits_for)
+        store.add_sources(digest, [second], (), {})
+
+    assert (await store.fetch(digest, [source], need_sources=need_sources)).read_bytes() == DATA
+    assert waited_for == ["sources fail"]
+    assert 0 < second.sent < CHUNKS
+
+
 async def test_sites_that_fetch_at_once_serve_each_other(tmp_path: Path, monkeypatch) -> None:
     """Five sites, one origin (what that saves at scale: simulation/test_fetch_world)."""
     # A busy machine would look like peers that send nothing, and all would turn to the origin.
-    monkeypatch.setattr(fetch_schedule, "STARVED_S", 3600.0)
+    monkeypatch.setattr(fetch_schedule, "DRY_S", 3600.0)
+    monkeypatch.setattr(piece_choice, "PATIENCE_S", 3600.0)
     there = BlobStore(tmp_path / "origin")
     chunks = 2 * SHARED_CHUNKS_MIN
     digest = await there.put_bytes(b"".join(bytes([n]) * CHUNK_BYTES for n in range(chunks)))

@@ -12,8 +12,8 @@ import pytest
 
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.state.events import FetchBlob
-from agent.logic.site.models.blob_search import SOURCES_MAX, BlobSearch, LocationHints
-from agent.logic.site.site_events_and_effects import BlobStored, CallEnded, PauseFetch, Submitted
+from agent.logic.site.models.blob_search import SOURCES_MAX, BlobSearch, FileSet, LocationHints, count_begun
+from agent.logic.site.site_events_and_effects import AddSources, BlobStored, CallEnded, PauseFetch, Submitted
 from agent.wire.catalog_documents import Body
 from agent.wire.mesh_calls import Have, HaveReply
 from tests.unit.logic.site.sites_of_one_cluster import Node, World, a_job, deployment, model
@@ -163,6 +163,55 @@ def test_a_metered_holder_ends_a_search_only_if_no_other_site_has_the_file(has_w
     crowd.run()
     assert me in crowd.held_at
     assert crowd.readers[wired] == has_wired_holder
+
+
+def large_search(crowd, me):
+    """A search for large files, and the list of its effects."""
+    record, effects = SimpleNamespace(site=me, endpoint=None, is_metered=False, closed=0, coordinate=b""), []
+    others = {site: SimpleNamespace(state="alive", record=record) for site in crowd.ids if site != me}
+    swim = SimpleNamespace(members=lambda: others, record=record, distance_s=lambda _: None, is_metered=False)
+    identities = SimpleNamespace(issuer_sites=list, get=lambda _: None)
+    return BlobSearch(swim, identities, crowd.rng, effects.append, None), effects
+
+
+def test_shards_are_fetched_two_at_a_time_in_their_order_and_hold_up_no_other_file():
+    crowd = Crowd(40)
+    origin, *others = crowd.ids
+    search, effects = large_search(crowd, others[0])
+    shards = [Digest(bytes([number]) * 32) for number in range(100)]
+    for shard in shards:
+        search.find(shard, LocationHints((), [origin], fetchers=others, file_set=FileSet(b"m", 100, 1 << 37)), 1 << 38)
+    search.find(Digest(b"\xff" * 32), LocationHints((), [origin]), 1)
+    assert effects.pop().bytes_max == 1
+    for done, shard in enumerate(shards):
+        assert [effect.digest for effect in effects] == shards[: done + 2]
+        search.stored(shard)
+
+
+def test_a_site_reads_nobody_of_a_later_wave():
+    crowd = Crowd(100)
+    origin, *others = crowd.ids
+    waves = [others[:1], others[1:30], others[30:]]
+    search, effects = large_search(crowd, others[20])
+    search.find(BLOB, LocationHints((), [origin], fetchers=others, begun=count_begun(waves, others[20])), 1 << 30)
+    assert {site for site, _ in effects[0].sources} <= set(others[:30])
+
+
+def test_a_dry_fetch_gets_other_neighbors_and_at_last_the_origin():
+    crowd = Crowd(100)
+    origin, *others = crowd.ids
+    search, effects = large_search(crowd, others[20])
+    search.find(BLOB, LocationHints((), [origin], fetchers=others), 1 << 30)
+    first = {site for site, _ in effects.pop().sources}
+    for site in first:
+        search._swim.members()[site].state = "dead"
+    for dry_spells in (1, 2):
+        search.add_sources(BLOB, dry_spells, 3.0 * dry_spells)
+    assert all(isinstance(effect, AddSources) for effect in effects)
+    neighbors, later = ({site for site, _ in effect.fetch.sources} for effect in effects)
+    assert neighbors
+    assert neighbors.isdisjoint({origin, *first})
+    assert origin in later
 
 
 # --- whole sites ---------------------------------------------------------------------------------

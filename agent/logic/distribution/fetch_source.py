@@ -1,0 +1,106 @@
+"""What a fetch (``fetch_schedule.py``) knows about one of its sources, and the requests that are open there."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from math import inf
+
+from agent.logic.distribution.fetch_events import SourceRole
+from agent.logic.distribution.missing_chunks import ones
+from agent.logic.distribution.request_window import RequestWindow
+
+
+@dataclass(slots=True, eq=False)
+class Run:
+    """An open request. In its sets of chunks, bit 0 is ``first``."""
+
+    first: int
+    awaited: int
+    """The chunks that were not answered yet."""
+    asked_at: float
+    sent_before: int
+    """``Source.sent`` at that time."""
+    copy: int = 1
+    """2 or more if it repeats a late request to another source."""
+    repeated: int = 0
+    """The chunks for which another source was asked too."""
+
+
+@dataclass(slots=True, eq=False)
+class Source:
+    """A site from which chunks are fetched."""
+
+    name: str
+    role: SourceRole
+    is_metered: bool
+    window: RequestWindow
+    chunks: bytearray
+    """Bitmap of its chunks; all until it has answered."""
+    pieces: int
+    """The pieces in which it had a missing chunk when it last answered."""
+    ask_at: float
+    """Time of the next question about its chunks; infinite while one is open, or if none is needed."""
+    retry_at: float = -inf
+    """It is left alone until then."""
+    asked_at: float = 0.0
+    is_asked: bool = False
+    """The question of that time is open."""
+    is_known: bool = False
+    is_empty: bool = False
+    is_whole: bool = False
+    is_seed: bool = False
+    """It has had the whole blob since its first answer. Any other known source is a *peer*."""
+    part: int | None = None
+    """This site's pieces, if it is a seed that other sites read too."""
+    runs: list[Run] = field(default_factory=list)
+    in_flight: int = 0
+    sent: int = 0
+    """Chunks that came from it."""
+    next_chunk: int = -1
+    """The chunk after the last run."""
+    left_to_others: int = 0
+    """The pieces that it offered at the last review, and that other sites were to fetch."""
+    overdue: int = 0
+    """Those that it had offered at the review before as well."""
+    review_at: float = -inf
+    look_at: float = inf
+    """When there may be something to request from it although nothing has happened."""
+    is_slow: bool = False
+    """It is so much slower than the others that nobody should wait for what it has."""
+    failures: int = 0
+    dropped: str = ""
+    """Why it was dropped; empty if it is in use."""
+
+    @property
+    def is_peer(self) -> bool:
+        """Whether it has answered, and fetches the blob too or has just done so."""
+        return self.is_known and not self.is_seed
+
+    def chunks_per_s(self, now: float) -> float:
+        """Return its measured rate, or less if its open requests are late; infinite if nothing is known."""
+        waited_s = now - self.runs[0].asked_at if self.runs else 0.0
+        return min(self.window.chunks_per_s or inf, self.in_flight / waited_s if waited_s else inf)
+
+    def request(self, first: int, count: int, now: float, copy: int = 1) -> None:
+        """Note a request."""
+        self.runs.append(Run(first, ones(count), now, self.sent, copy))
+        self.in_flight += count
+        self.next_chunk = first + count
+
+    def settle(self, first: int, count: int) -> Iterator[tuple[Run, int]]:
+        """Close the requests for a range of chunks; yield each run with those of its chunks that were awaited."""
+        left = count
+        for run in tuple(self.runs):
+            if first + count <= run.first or first >= run.first + run.awaited.bit_length():
+                continue
+            offset = first - run.first
+            chunks = run.awaited & (ones(count) << offset if offset >= 0 else ones(count + offset))
+            if not chunks:
+                continue
+            run.awaited ^= chunks
+            self.in_flight -= chunks.bit_count()
+            if not run.awaited:
+                self.runs.remove(run)
+            yield run, chunks
+            left -= chunks.bit_count()
+            if left <= 0:
+                return

@@ -1,0 +1,181 @@
+"""Decides for which pieces a fetch (``fetch_schedule.py``) may ask a source, and which of them come first.
+
+- The pieces that the fewest peers have come first, so that sites that fetch at the same time get different chunks and
+  can serve each other (rarest first, Cohen 2003, "Incentives Build Robustness in BitTorrent", section 2.4).
+- A seed reports how many sites read it, and the index of this one. As long as there are pieces that no peer has, each
+  reader asks it only for those, and within its own part of the blob. So the origin sends every chunk once before it
+  sends any twice (like superseeding, Hoffman 2008, BEP 16).
+- A source in another region is asked only for pieces that no near source has, and within this site's part among its
+  partners. That ends if the near sources are much slower.
+- A site that is done with its part takes over the pieces that the others have left for too long.
+- A source that pays for its traffic is asked only for pieces that no other working source has.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from statistics import median
+from typing import Final
+
+from agent.foundation.randomness import Rng
+from agent.logic.distribution.fetch_source import Source
+from agent.logic.distribution.missing_chunks import MissingChunks
+
+PATIENCE_S: Final = 0.5
+"""Least time that other sites get for their parts. The delays of a chunk and of its report are added."""
+
+METERED_AFTER_FAILURES: Final = 2
+"""A source that has failed so often in a row is not counted on, so metered and far ones take over."""
+
+SLOWER_MAX: Final = 8.0
+"""How many times slower than a far source the near ones may be together, to save traffic between regions. Likewise,
+nothing is left to a peer that is so much slower than the usual source."""
+
+SEED_FASTER_MIN: Final = 2.0
+"""How many times faster than the peers together a shared seed must be to be asked for what they have. Otherwise its
+uplink is better spent on the model's next file."""
+
+PARTNER_LAG_CHUNKS: Final = 8
+"""A partner that has nothing when this site has got so many chunks is probably not fetching."""
+
+
+@dataclass(slots=True)
+class _Holdings:
+    """Sums over the working sources that are not metered."""
+
+    held_by: list[int]
+    """Element ``k``: the pieces that more than ``k`` peers have; the last is empty."""
+    at_near_peers: int = 0
+    has_peers: bool = False
+    has_near_seed: bool = False
+    has_own_near_seed: bool = False
+    """A near seed has no other readers."""
+    anywhere: int = 0
+    """With all pieces if a source has not answered yet."""
+    regional_part: int = 0
+    """The pieces that this site brings into its region."""
+
+
+class PieceChoice:
+    """The choice of one fetch."""
+
+    def __init__(self, missing: MissingChunks, sources: Collection[Source], rng: Rng) -> None:
+        """``sources`` is a live view."""
+        self._missing, self._sources, self._rng = missing, sources, rng
+        self._missing_at_first = missing.count
+        self._summed: _Holdings | None = None
+
+    def sources_changed(self) -> None:
+        """Note that a source was added, has reported its chunks, or has begun or ceased to work."""
+        self._summed = None
+
+    def reported(self, source: Source, now: float) -> None:
+        """Note that a source has reported its chunks, and judge its speed."""
+        rates = [one.window.chunks_per_s for one in self._sources if one.sent and one is not source]
+        source.is_slow = bool(rates) and source.chunks_per_s(now) * SLOWER_MAX < median(rates)
+        self.sources_changed()
+
+    def only_at_metered(self) -> int:
+        """Return the pieces that no working source has for free."""
+        return self._missing.all_pieces & ~self._holdings().anywhere
+
+    def is_rationed(self, source: Source) -> bool:
+        """Whether what the source may be asked for depends on other sources."""
+        return source.is_metered or source.part is not None or source.role == "far"
+
+    def rationed(self, source: Source, wanted: int, now: float, report_s: float) -> int:
+        """Return the ``wanted`` pieces that are not left to other sites; ``report_s``: the age of peers' reports.
+
+        If there are none, ``source.look_at`` says when to try again.
+        """
+        holdings = self._holdings()
+        unseen = self._missing.unasked_pieces & ~holdings.held_by[0]
+        if source.part is not None and holdings.has_peers and unseen:
+            return self._own_or_overdue(source, wanted & unseen, source.part, now, report_s)
+        if source.role != "far":
+            is_spared = source.part is not None and not unseen and not self._outruns(source, SEED_FASTER_MIN, now)
+            return 0 if is_spared and any(one.in_flight for one in self._sources if one.is_peer) else wanted
+        if self._outruns(source, SLOWER_MAX, now):
+            return wanted
+        if holdings.has_own_near_seed or (holdings.has_near_seed and not unseen):
+            return 0
+        return self._own_or_overdue(source, wanted & ~holdings.at_near_peers, holdings.regional_part, now, report_s)
+
+    def rarest(self, pieces: int) -> int:
+        """Return those of some pieces that the fewest peers have."""
+        return next(rarest for held in self._holdings().held_by if (rarest := pieces & ~held))
+
+    def first_of(self, pieces: int, source: Source) -> int:
+        """Return the piece to begin with: where the source's last run ended, or else the first after a random one."""
+        piece, inside = divmod(source.next_chunk, self._missing.piece_chunks)
+        # Two sites that take over the same pieces would stay in step once they have met.
+        if piece >= 0 and pieces >> piece & 1 and (inside or not source.overdue >> piece & 1):
+            return piece
+        lowest = (pieces & -pieces).bit_length() - 1
+        begin = self._rng.randrange(lowest, pieces.bit_length())
+        found = pieces >> begin
+        return begin + (found & -found).bit_length() - 1
+
+    def _own_or_overdue(self, source: Source, wanted: int, part: int, now: float, report_s: float) -> int:
+        if own := wanted & part:
+            return own
+        if wanted and now >= source.review_at:
+            source.overdue, source.left_to_others = source.left_to_others & wanted, wanted
+            patience_s = PATIENCE_S + report_s + 2 * (source.window.delay_s or source.window.round_trip_s)
+            source.review_at = now + patience_s * self._rng.uniform(1.0, 1.5)
+        if wanted and not wanted & source.overdue:
+            source.look_at = min(source.look_at, source.review_at)
+        return wanted & source.overdue
+
+    def _outruns(self, source: Source, factor: float, now: float) -> bool:
+        """Whether a source is so much faster than the near ones that are sending; True for a chunk that measures it."""
+        sending = [one for one in self._sources if one.role != "far" and one.in_flight and one is not source]
+        if not sending:
+            return False
+        if not source.sent:
+            return not source.in_flight and all(one.sent for one in sending)
+        return source.window.chunks_per_s > factor * sum(one.chunks_per_s(now) for one in sending)
+
+    def _holdings(self) -> _Holdings:
+        if self._summed is None:
+            self._summed = self._sum_up()
+        return self._summed
+
+    def _sum_up(self) -> _Holdings:
+        working = [
+            source
+            for source in self._sources
+            if not (source.is_metered or source.dropped or source.failures >= METERED_AFTER_FAILURES)
+        ]
+        found = _Holdings(
+            _count_holders([source.pieces for source in working if source.is_peer and not source.is_slow])
+        )
+        has_begun = self._missing_at_first - self._missing.count >= PARTNER_LAG_CHUNKS
+        partners = []
+        for source in working:
+            found.anywhere |= source.pieces
+            found.has_peers |= not source.is_seed
+            if source.role == "far" or source.is_slow:
+                continue
+            if source.is_seed:
+                found.has_near_seed = True
+                found.has_own_near_seed |= source.part is None
+            elif source.is_known:
+                found.at_near_peers |= source.pieces
+            if source.role != "near" and not (source.is_empty and has_begun):
+                partners.append(source.role)
+        found.regional_part = self._missing.share(partners.count("earlier partner"), len(partners) + 1)
+        return found
+
+
+def _count_holders(sets: list[int]) -> list[int]:
+    """Return, as element ``k``, the members of more than ``k`` of the sets; the last element is empty."""
+    counted: list[int] = []
+    for members in sets:
+        carried = members
+        for level, found in enumerate(counted):
+            if not carried:
+                break
+            counted[level], carried = found | carried, found & carried
+        if carried:
+            counted.append(carried)
+    return [*counted, 0]

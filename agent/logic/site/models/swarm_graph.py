@@ -1,0 +1,141 @@
+"""Chooses the sites from which this one fetches a large file that many want, so that all of them upload.
+
+Each site derives the same graph from the order of the sites that want the file, without a message:
+
+- Within a region, the sites form a sparse random graph in which each has as many readers as sources (as in Uber's
+  Kraken). Each also reads one site nearer to the front, so that no group is cut off.
+- The *front* of a region reads the *seeds* there: the sites that have the whole file.
+- In a region without a seed, the first few sites are *entries*. They divide the file among them, and fetch it from
+  other regions. Entries and the sites of seeded regions form a second such graph, whose front reads the seeds.
+
+Sites that are metered or behind NAT read from the graph, but are no part of it while there are enough others.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from math import gcd
+from random import Random
+from typing import Final
+
+from agent.foundation.ids import SiteId
+from agent.logic.distribution.fetch_events import SourceRole
+from agent.logic.site.models.site_regions import Region
+
+FRONT: Final = 8
+"""Readers of a lone seed. With fewer, slow ones would hold up all; with more, each chunk would leave it later."""
+SEEDS: Final = 4
+"""Seeds that a site reads, and readers that a seed gets if there are many seeds."""
+NEIGHBORS: Final = 8
+"""Sources in the graph. With so many, one of them nearly always has something new, even if some are slow or gone."""
+ENTRIES: Final = 4
+"""Of one region; several, because some may be slow or gone."""
+FAR_NEIGHBORS_MIN: Final = 4
+
+OPEN, HIDDEN, METERED = range(3)
+"""What it costs to upload: nothing, a relay's bandwidth, or money."""
+
+
+@dataclass(frozen=True, slots=True)
+class Swarm:
+    """The living sites that have or want a file."""
+
+    me: SiteId
+    fetchers: Sequence[SiteId]
+    """In the agreed order, with this site."""
+    seeds: Sequence[SiteId]
+    regions: Mapping[SiteId, Region]
+    costs: Mapping[SiteId, int]
+    """``OPEN``, ``HIDDEN`` or ``METERED`` for each fetcher and seed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The sources of one site."""
+
+    essential: list[SiteId]
+    """Seeds, and the others that this site must know so that no chunk is fetched twice from a seed or from afar."""
+    neighbors: list[SiteId]
+    roles: dict[SiteId, SourceRole]
+    """For those that are not simply near."""
+    has_seeds: bool
+
+
+def choose_sources(
+    swarm: Swarm, widening: int, best: Callable[[Sequence[SiteId], int], list[SiteId]], rng: Random
+) -> Choice:
+    """Return this site's sources.
+
+    Args:
+        swarm: the sites.
+        widening: a factor for the fronts and the entries; above 1 if the sites in them seem to be gone or idle.
+        best: picks so many of the given seeds.
+        rng: for a site that has no place in the graph.
+    """
+    me, home = swarm.me, swarm.regions[swarm.me]
+    lines: dict[Region, list[SiteId]] = {}
+    for site in sorted(swarm.fetchers, key=swarm.costs.__getitem__):
+        lines.setdefault(swarm.regions[site], []).append(site)
+    free_seeds = [seed for seed in swarm.seeds if swarm.costs[seed] != METERED] or swarm.seeds
+    seeded = {swarm.regions[seed] for seed in free_seeds}
+    uploaders = {region: _uploaders(line, swarm.costs) for region, line in lines.items()}
+    inner = [site for region in lines if region in seeded for site in uploaders[region]]
+    entries = [site for region in lines if region not in seeded for site in uploaders[region][:ENTRIES]]
+    top, near, rank = [*inner, *entries], uploaders[home], lines[home].index(me)
+    neighbors = _neighbors(near, me, NEIGHBORS, rng)
+
+    seeds, mates, far = list[SiteId](), list[SiteId](), list[SiteId]()
+    if home in seeded:
+        near_seeds = [seed for seed in free_seeds if swarm.regions[seed] == home]
+        if rank < max(FRONT, SEEDS * len(near_seeds)) * widening or not neighbors:
+            seeds = best(near_seeds, SEEDS)
+        if rank < FRONT and len(near_seeds) == 1:
+            mates = top[:FRONT] if len(free_seeds) == 1 else near[:FRONT]
+    elif rank < ENTRIES * widening or not neighbors:
+        top_rank = top.index(me) if me in top else len(top) + rank
+        abroad = [site for site in top if site == me or swarm.regions[site] != home]
+        far = _neighbors(abroad, me, max(FAR_NEIGHBORS_MIN, NEIGHBORS - len(neighbors)), rng)
+        if top_rank < max(FRONT, SEEDS * len(free_seeds)) * widening or not far:
+            seeds = best(free_seeds, SEEDS)
+        mates = [*near[:ENTRIES], *(top[:FRONT] if top_rank < FRONT and len(free_seeds) == 1 else ())]
+    if seeds and len(seeds) < SEEDS:  # metered seeds may have to step in
+        seeds += best([seed for seed in swarm.seeds if seed not in free_seeds], SEEDS - len(seeds))
+
+    essential = [site for site in dict.fromkeys((*seeds, *mates, *far)) if site != me]
+    chosen = [*essential, *(site for site in neighbors if site not in essential)]
+    partners = [site for site in lines[home] if site == me or site in mates]
+    return Choice(essential, chosen[len(essential) :], roles_of(chosen, me, partners, swarm.regions), bool(seeds))
+
+
+def roles_of(
+    sources: Sequence[SiteId], me: SiteId, partners: Sequence[SiteId], regions: Mapping[SiteId, Region]
+) -> dict[SiteId, SourceRole]:
+    """Return the roles other than ``near``; ``partners`` are in the agreed order, and include this site."""
+    roles: dict[SiteId, SourceRole] = {site: "far" for site in sources if regions[site] != regions[me]}
+    if roles:
+        place = partners.index(me)
+        for at, site in enumerate(partners):
+            if site in sources and site not in roles:
+                roles[site] = "earlier partner" if at < place else "later partner"
+    return roles
+
+
+def _uploaders(line: list[SiteId], costs: Mapping[SiteId, int]) -> list[SiteId]:
+    """Return the beginning of a region's line that forms its graph."""
+    found = [site for site in line if costs[site] == OPEN]
+    return found if len(found) >= SEEDS else [site for site in line if costs[site] != METERED]
+
+
+def _neighbors(graph: Sequence[SiteId], me: SiteId, count: int, rng: Random) -> list[SiteId]:
+    """Return a site's sources in the graph of these sites: first its parent, then about ``count`` others."""
+    size = len(graph)
+    if me not in graph:
+        return rng.sample(graph, min(size, count))
+    if size <= count + 1:
+        return [site for site in graph if site != me]
+    place, shared = graph.index(me), Random(size)  # noqa: S311 - all sites must draw the same numbers
+    places = [place // NEIGHBORS]
+    for _ in range(count):  # each of these maps is a permutation, so it gives every site one reader
+        while gcd(factor := shared.randrange(1, size), size) != 1:
+            pass
+        places.append((factor * place + shared.randrange(size)) % size)
+    return [graph[at] for at in dict.fromkeys(places) if at != place]
