@@ -18,7 +18,7 @@ import numpy as np
 from agent.foundation.errors import UsageError
 from agent.foundation.loaded_classes import is_a
 from agent.logic.bundles.cell_values import EXACT_MAX
-from agent.logic.serving.datatypes import BFLOAT16_OVERFLOW, Datatype
+from agent.logic.serving.datatypes import Datatype
 from agent.logic.serving.input_file_type_detection import IMAGE, recognize
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_signature import FREE, TensorSpec
@@ -105,6 +105,8 @@ def write_value(kind: Kind, value: Any) -> bytes | str:
 def write_tensor(value: Any, spec: TensorSpec) -> Array:
     """Return a value as an array of the datatype; numbers keep their values, except that floats are rounded.
 
+    Beyond the datatype's range that gives infinity, as in numpy. Code relies on it for masks such as -1e9 in FP16.
+
     Raises:
         NotAsDeclared: it is no such tensor.
     """
@@ -156,7 +158,7 @@ def _cast(given: Array, datatype: Datatype) -> Array:
     )
     if not are_numbers:
         raise ValueError("no numbers")
-    with np.errstate(over="raise", invalid="ignore" if datatype.kind == "float" else "raise"):
+    with np.errstate(over="ignore", invalid="ignore" if datatype.kind == "float" else "raise"):
         array = _bfloat16(given) if datatype.name == "BF16" else given.astype(wanted)
     if datatype.kind != "float" and not np.array_equal(array, given):
         raise ValueError("a number has changed")
@@ -166,10 +168,7 @@ def _cast(given: Array, datatype: Datatype) -> Array:
 def _bfloat16(numbers: Array) -> Array:
     """Return numbers as the bits of BF16: the upper half of FP32, rounded to the nearest, and to even in the middle."""
     floats = numbers.astype("<f4")
-    if not np.abs(floats).max(initial=0) < BFLOAT16_OVERFLOW:
-        if (np.abs(floats[np.isfinite(floats)]) >= BFLOAT16_OVERFLOW).any():
-            raise OverflowError("a number would be rounded to infinity")
-        floats[np.isnan(floats)] = np.nan  # rounding would turn a NaN with other bits into a number
+    floats[np.isnan(floats)] = np.nan  # rounding would turn a NaN with other bits into a number
     bits = floats.view("<u4")
     found: Array = (bits + 0x7FFF + (bits >> 16 & 1) >> 16).astype("<u2")
     return found

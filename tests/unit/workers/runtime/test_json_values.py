@@ -143,6 +143,12 @@ def test_a_tensor_keeps_its_values(value, datatype, expected):
     assert tensor(value, datatype).tolist() == expected
 
 
+def test_a_mask_beyond_the_range_of_a_float_tensor_becomes_infinity():
+    assert tensor([0, -1e9], "FP16").tolist() == [0, -np.inf]
+    assert tensor([1e39], "FP32").tolist() == [np.inf]
+    assert numbers_of_bfloat16(tensor([-3.4e38, 1e39], "BF16")).tolist() == [-np.inf, np.inf]
+
+
 def test_what_is_missing_in_a_tensor_stays_missing():
     assert np.isnan(tensor(np.ma.array([1.0], mask=[1]), "FP32")).all()
     assert np.isnan(numbers_of_bfloat16(tensor(np.uint32([0x7FFFFFFF]).view("f4"), "BF16"))).all()
@@ -150,15 +156,7 @@ def test_what_is_missing_in_a_tensor_stays_missing():
 
 @pytest.mark.parametrize(
     ("value", "datatype"),
-    [
-        ([1e39], "FP32"),
-        ([70000], "FP16"),
-        ([3.4e38, np.nan], "BF16"),
-        ([2.0**63], "INT64"),
-        ([2**64], "UINT64"),
-        ([2], "BOOL"),
-        (np.ma.array([1], mask=[1]), "INT64"),
-    ],
+    [([2.0**63], "INT64"), ([2**64], "UINT64"), ([2], "BOOL"), (np.ma.array([1], mask=[1]), "INT64")],
 )
 def test_a_number_that_does_not_fit_is_no_tensor(value, datatype):
     with pytest.raises(NotAsDeclared, match=f"expected {datatype}"):
