@@ -11,6 +11,7 @@ logged once a minute at most, never with the token.
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from aiohttp import web
@@ -19,6 +20,7 @@ from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.gateway.core.shared_state import SiteState
+from agent.logic.routing.view import MAY_KNOW_MODEL
 from agent.logic.serving.error_responses import (
     FORBIDDEN,
     ScopeLacking,
@@ -67,6 +69,14 @@ def describe_caller(application: str, host: str) -> str:
     return f"the application {application!r} at {where}"
 
 
+def _may_know(application: Application, model: str) -> bool:
+    try:
+        application.require(READ_MODEL.needs({"model": model}))
+    except ScopeLacking:
+        return False
+    return True
+
+
 class Authorizer:
     """Admits applications by their tokens."""
 
@@ -96,13 +106,15 @@ class Authorizer:
                 raise site_starting()
             return Application(LOCAL)
         try:
-            return access.authenticate(authorizations, wall_s())
+            application = access.authenticate(authorizations, wall_s())
         except Unauthenticated as error:
             self._refused(error.reason, error.what, peer)
             raise
         except TokenOutsideResidency as error:
             self._refused("residency", error.what, peer)
             raise
+        MAY_KNOW_MODEL.set(partial(_may_know, application))
+        return application
 
     def admit(
         self,

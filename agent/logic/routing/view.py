@@ -3,12 +3,16 @@
 import sys
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
 
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.letter_case import suggest_other_case
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalModel, RemoteSite, ViewChange
+
+MAY_KNOW_MODEL: ContextVar[Callable[[str], bool]] = ContextVar("may_know_model", default=lambda _: True)
+"""Whether an error may name a model to the sender of the current request. The gateway sets it from the token."""
 
 
 class View:
@@ -109,7 +113,8 @@ class View:
 
     def suggest_name(self, name: str) -> str:
         """Return advice for an unknown model's name that a model has in another letter case; otherwise nothing."""
-        return suggest_other_case(name, self._names)
+        alike = (other for other in self._names if other.lower() == name.lower())
+        return suggest_other_case(name, filter(MAY_KNOW_MODEL.get(), alike))
 
     def stand_in(self, name: str) -> KnownModel | None:
         """Return the version that can answer here for a model whose default version is not ready here."""

@@ -1,21 +1,25 @@
 """Authorization of applications at the gateway."""
 
 import logging
+from contextvars import copy_context
 from typing import Any
 
 import pytest
 
-from agent.foundation.errors import Busy
+from agent.foundation.errors import Busy, NotFound
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.grpc import service
 from agent.gateway.grpc.message_classes import METHODS
 from agent.gateway.requests import authorization
 from agent.gateway.requests.authorization import ANYONE, READ_MODEL, RUN_MODEL, Authorizer
+from agent.logic.routing.site_eligibility import resolve
+from agent.logic.routing.view import View
 from agent.logic.serving.error_responses import ScopeLacking, TokenOutsideResidency, Unauthenticated, status_of
 from agent.logic.serving.token_authentication import TokenAuthenticator, mint
 from agent.wire.gateway_control_messages import ApplicationToken
 from agent.wire.gateway_settings import GatewayLimits
 from tests.gateway_routes import ROUTES
+from tests.unit.logic.routing.test_routing_site_eligibility import VIEW
 
 TOKEN, HASH = mint(b"s" * 32)
 GIVEN = [f"Bearer {TOKEN}"]
@@ -69,6 +73,20 @@ def test_the_name_of_the_application_is_that_of_its_token() -> None:
     assert authorizer.admit(GIVEN, RUN_MODEL.needs({"model": "m"})) == "shop"
     assert authorizer.admit(GIVEN, READ_MODEL.needs({"model": "m"})) == "shop"
     assert Authorizer(state(is_required=False)).admit([], RUN_MODEL.needs({"model": "n"})) == "local"
+
+
+@pytest.mark.parametrize(("scopes", "is_named"), [(("infer:M",), False), (("infer:M", "infer:m"), True)])
+def test_an_error_names_a_model_in_another_letter_case_only_if_the_token_may_use_it(scopes, is_named) -> None:
+    site = state(is_required=True)
+    site.access = TokenAuthenticator(is_required=True, tokens=[ApplicationToken("shop", HASH, scopes, 0.0)])
+
+    def ask() -> None:
+        Authorizer(site).admit(GIVEN, RUN_MODEL.needs({"model": "M"}))
+        resolve(View(VIEW), "M", None)
+
+    with pytest.raises(NotFound) as refused:
+        copy_context().run(ask)
+    assert ("did you mean 'm'" in str(refused.value)) == is_named
 
 
 def test_every_operation_says_what_a_token_must_be_for_alike_over_http_and_grpc() -> None:
