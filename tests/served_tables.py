@@ -4,26 +4,21 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import numpy as np
-import orjson
 import pandas as pd
 
 from agent.client.fitted_models import save_fitted
 from agent.client.values import body_of, row_of
 from agent.drivers.model_files.table_file_detection import table_library
 from agent.features.tables.workers.decision import decide
-from agent.features.tables.workers.graph import session_of
 from agent.features.tables.workers.layout import Layout
 from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.sample_files import read_sample
 from agent.features.tables.workers.saved_models import load
 from agent.features.tables.workers.served_table import ServedTable
-from agent.logic.serving.datatypes import DATATYPES
-from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
 from agent.logic.serving.named.input_conversion import Message, read_question
 from agent.logic.serving.request import parse_request
-from agent.workers.runtime.tensors import array_of
-
-ONNX_TYPES = {"tensor(double)": "FP64", "tensor(float)": "FP32", "tensor(int64)": "INT64", "tensor(string)": "BYTES"}
+from agent.workers.runtime.session import ModelSession, run_options
+from agent.workers.runtime.tensors import array_of, write_answer
 
 
 class Served:
@@ -38,28 +33,23 @@ class Served:
             self.signature = table.describe("model", "1")
             self.run = table.run
             return
-        session = session_of(decision.content)
-        inputs, outputs = (
-            tuple(TensorSpec(arg.name, DATATYPES[ONNX_TYPES[arg.type]], (FREE, *arg.shape[1:])) for arg in side)
-            for side in (session.get_inputs(), session.get_outputs())
-        )
-        notes = tuple(session.get_modelmeta().custom_metadata_map.items())
-        self.signature = Signature("model", "1", inputs, outputs, notes=notes)
-        self.run = lambda tensors: dict(zip([spec.name for spec in outputs], session.run(None, tensors), strict=True))
+        session = ModelSession(decision.content, "model", "1", ())
+        self.signature = session.signature
+        outputs = [spec.name for spec in self.signature.outputs]
+        self.run = lambda tensors: dict(zip(outputs, session.run_named(outputs, tensors, run_options()), strict=True))
 
     def ask(self, rows):
         """Send a DataFrame as records, or bytes as CSV."""
         request = (rows, "text/csv") if isinstance(rows, bytes) else body_of(list_records(rows))
-        return read_question(*request, self.signature).answer(None, self._infer)
+        return read_question(*request, self.signature).answer(None, self.infer)
 
-    def _infer(self, message):
+    def infer(self, message):
         request = parse_request(*message, self.signature)
         found = self.run({tensor.spec.name: array_of(tensor, memoryview(message.body)) for tensor in request.inputs})
-        outputs = [
-            {"name": spec.name, "datatype": spec.datatype.name, "shape": tensor.shape, "data": tensor.ravel()}
-            for spec, tensor in zip(self.signature.outputs, found.values(), strict=True)
-        ]
-        return Message(orjson.dumps({"outputs": outputs}, option=orjson.OPT_SERIALIZE_NUMPY), None)
+        slot = memoryview(bytearray(1 << 22))
+        outputs = [found[name] for name in request.output_names]
+        length = write_answer(slot, request, outputs, model="model", version="1", served_by="site")
+        return Message(bytes(slot[: length.body_bytes]), length.json_bytes)
 
 
 def list_records(frame):

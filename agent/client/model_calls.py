@@ -17,6 +17,7 @@ from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, endpoint_of, gate
 from agent.cli.models.infer import model_path, streamed_answers
 from agent.cli.shared.client import read_body
 from agent.client import frames
+from agent.client.category_columns import follow_category_types
 from agent.client.column_batches import ask_ahead, batch_rows, read_frame, write_frame
 from agent.client.nearest.exchange import Request
 from agent.client.nearest.failover import ID_HEADER, KEY_HEADER, RESIDENCY_HEADER, Failover
@@ -85,6 +86,7 @@ class ModelCalls:
         if [*table.columns] == [*range(table.shape[1])]:
             table = table.set_axis(self._name_numbered_columns(table.shape[1]) or table.columns, axis=1)
         table = table.drop(columns=self._unused(table.columns, has_person=persons is not None))
+        table = follow_category_types(table, read_names(self._notes.get(NOTE, "")) or ModelNames())
         if not is_quiet:
             self._warn_of_unseen_categories(table)
         with closing(Progress(is_quiet=is_quiet)) as bar:

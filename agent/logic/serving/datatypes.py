@@ -21,6 +21,8 @@ ARRAY_CODES: Final = {
     "BOOL": "B",
 }
 """The type codes of Python's ``array``."""
+LARGE_VALUE: Final = 1e7
+"""From this size on, the seven digits of FP32 do not reach a number's units."""
 BFLOAT16_OVERFLOW: Final = 2.0**128 - 2.0**119
 """The least FP32 number that BF16 rounds to infinity."""
 

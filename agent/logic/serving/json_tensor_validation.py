@@ -89,7 +89,7 @@ def check_long_integers(written: bytes, sent: bytes, name: str) -> None:
         return
     suspects = {number for number in map(float, _LONG_FLOAT.findall(written)) if _may_be_rounded(number)}
     for text in _LONG_FLOAT.findall(sent) if suspects else ():
-        if float(text) in suspects and Decimal(text.decode()) != Decimal(repr(float(text))):
+        if float(text) in suspects and Decimal(text.decode()) not in (Decimal(float(text)), Decimal(repr(float(text)))):
             raise UsageError(
                 f"value {text.decode()} of input {name!r} would lose digits",
                 why="a number with a point or an exponent is read as a float",

@@ -10,6 +10,7 @@ Source: RapidJSON, ``kParseNanAndInfFlag`` and ``kWriteNanAndInfFlag``, which Tr
 import codecs
 import json
 import re
+from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
 
@@ -21,6 +22,8 @@ _SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
 _LONE_SURROGATE = re.compile(
     rb"\\ud(?:[89ab][0-9a-f]{2}(?!\\ud[c-f])|(?<!\\ud[89ab][0-9a-f]{2}\\ud)[c-f][0-9a-f]{2})", re.IGNORECASE
 )
+_NUMBER_SHAPES = bytes.maketrans(b"123456789E+", b"000000000e0")
+_LONG_FLOATS = (b"0" * 16 + b".", b"0" * 15 + b"e0")
 LONE_SURROGATES_MAX = 100_000
 """Cutting a text leaves at most two, and replacing each takes memory."""
 
@@ -48,14 +51,38 @@ def read_json(text: bytes | memoryview) -> Any:
         raise ValueError("it is nested too deep") from None
 
 
+def may_have_long_floats(text: bytes) -> bool:
+    """Whether a text may have a whole number above 2^53 with a point or an exponent."""
+    shapes = text.translate(_NUMBER_SHAPES)
+    return any(shape in shapes for shape in _LONG_FLOATS)
+
+
+def read_long_integers(text: bytes) -> Any:
+    """As ``read_json``, but such a number becomes an integer if a float would change it."""
+    return _read_with(text, _keep_long_integer)
+
+
+def _keep_long_integer(written: str) -> float | int:
+    number = float(written)
+    if not 2**53 <= abs(number) < 2**64:
+        return number
+    exact = Decimal(written)
+    is_float = exact == Decimal(repr(number))  # as programs write one
+    return number if is_float or exact != int(exact) else int(exact)
+
+
 def read_exactly(text: bytes | memoryview) -> Any:
     """As ``read_json``, but numbers with a point or an exponent become ``Decimal``.
 
     Raises:
         ValueError: the text is not JSON, or a number has thousands of digits.
     """
+    return _read_with(bytes(text), Decimal)
+
+
+def _read_with(text: bytes, parse_float: Callable[[str], Any]) -> Any:
     try:
-        return json.loads(_spelled(_well_formed(bytes(text))), parse_float=Decimal)
+        return json.loads(_spelled(_well_formed(text)), parse_float=parse_float)
     except RecursionError:
         raise ValueError("it is nested too deep") from None
 

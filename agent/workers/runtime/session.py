@@ -12,6 +12,7 @@ import mmap
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from types import MappingProxyType
 from typing import Any
@@ -22,7 +23,7 @@ import onnxruntime as ort
 from agent.drivers.model_files.non_onnx_file_detection import advice, wrong_file_type
 from agent.foundation.errors import Malformed, Refused, UsageError
 from agent.foundation.memory_shortage import shortage_of
-from agent.logic.serving.datatypes import datatype_of_onnx
+from agent.logic.serving.datatypes import DATATYPES, datatype_of_onnx
 from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
 from agent.logic.serving.named.model_names import NOTE, fits
 from agent.logic.serving.onnx.class_labels import labels_in
@@ -34,8 +35,9 @@ from agent.workers.runtime.gpu_duties import DUTIES, lack_of_memory
 from agent.workers.runtime.graph_assignment import RECORD_ASSIGNMENT, find_device
 from agent.workers.runtime.plugin_providers import is_plugin, plugin_gpu
 from agent.workers.runtime.provider_options import check_tensorrt_shapes, options_of, tensorrt_inputs
-from agent.workers.runtime.tensors import Array, numpy_type
+from agent.workers.runtime.tensors import Array, as_declared, numpy_type
 from agent.workers.runtime.triton_classification import best_classes
+from agent.workers.runtime.unrounded_values import with_unrounded_values
 from agent.workers.runtime.unsigned_weights import with_unsigned_weights
 from agent.workers.sandbox import cuda_libraries
 from agent.workers.sandbox.library_errors import describe_error
@@ -113,11 +115,12 @@ class ModelSession:
         add_weights(options, model, weights)
         if not is_for_cpu:
             options.add_session_config_entry(RECORD_ASSIGNMENT, "1")
+        unrounded = with_unrounded_values(model)
         try:
             if extensions:
                 options.register_custom_ops_library(extensions)
             self._session = ort.InferenceSession(
-                with_unsigned_weights(model, is_for_cpu=is_for_cpu),
+                with_unsigned_weights(unrounded, is_for_cpu=is_for_cpu),
                 sess_options=options,
                 providers=_choose(options, providers, gpu_memory_bytes, engine_cache, name),
                 enable_fallback=0,  # it would silently change the provider, even while serving
@@ -135,11 +138,14 @@ class ModelSession:
         """Whether the CPU time of the thread that calls ``run`` is all that a run costs."""
         self.needs_cpu = False
         """Set by ``open_session`` if a working GPU has no kernels for the model's work."""
+        outputs = _specs(self._session.get_outputs(), "output")
+        if unrounded is not model:
+            outputs = (replace(outputs[0], datatype=DATATYPES["FP32"]),)
         self.signature = Signature(
             name=name,
             version=version,
             inputs=_specs(self._session.get_inputs(), "input"),
-            outputs=_specs(self._session.get_outputs(), "output"),
+            outputs=outputs,
             notes=_notes(self._session),
         )
         if self.providers[0] == TENSORRT_PROVIDER:
@@ -177,10 +183,10 @@ class ModelSession:
         if self._labels is None:
             self._labels = labels_in(self._session.get_modelmeta().custom_metadata_map)
         is_batch = self.signature.takes_batches
-        return best_classes(scores, wanted.classes, self._labels, is_batch=is_batch)
+        return best_classes(as_declared(scores, wanted.spec.datatype), wanted.classes, self._labels, is_batch=is_batch)
 
     def run_named(self, names: list[str], feeds: dict[str, Array], options: Any) -> list[Array]:
-        """Run the model on inputs by name; an output may share the memory of an input.
+        """Run the model on inputs by name; an output may share the memory of an input, or need ``as_declared``.
 
         Raises:
             UsageError, RunFailed, MemoryShortage, Terminated: as ``run``.
@@ -233,7 +239,8 @@ class ModelSession:
     def run_plain(self, feeds: dict[str, Array]) -> list[Array]:
         """Return all outputs of a trial run; errors are ONNX Runtime's own."""
         with self._trial() as options:
-            return self._run_all(feeds, options)
+            found = self._run_all(feeds, options)
+        return [as_declared(array, spec.datatype) for array, spec in zip(found, self.signature.outputs, strict=True)]
 
     def _run_all(self, feeds: dict[str, Array], options: Any) -> list[Array]:
         if self._has_bfloat16:

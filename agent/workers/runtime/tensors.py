@@ -15,7 +15,7 @@ import orjson
 
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.read_only_dataclass import read_only
-from agent.logic.serving.datatypes import Datatype
+from agent.logic.serving.datatypes import LARGE_VALUE, Datatype
 from agent.logic.serving.json_tensor_validation import flat_values
 from agent.logic.serving.json_with_nan import read_exactly
 from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
@@ -65,6 +65,14 @@ class AnswerTooLarge(AtollError):
 def numpy_type(datatype: Datatype) -> np.dtype[Any]:
     """Return the numpy type of a datatype; object (str) for BYTES."""
     return _DTYPES.get(datatype.name, _OBJECT)
+
+
+def as_declared(array: Array, datatype: Datatype) -> Array:
+    """Round an ``FP32`` output that still has all its digits; see ``unrounded_values``."""
+    if datatype.name != "FP32" or array.dtype != _DTYPES["FP64"]:
+        return array
+    with np.errstate(over="ignore"):
+        return array.astype(np.float32)
 
 
 def array_of(tensor: InputTensor, body: memoryview) -> Array:
@@ -260,7 +268,7 @@ def binary_form(array: Array, datatype: Datatype) -> memoryview:
             encoded = element if isinstance(element, bytes) else str(element).encode()
             pieces += (_LENGTH.pack(len(encoded)), encoded)
         return memoryview(b"".join(pieces))
-    return np.ascontiguousarray(array).reshape(-1).view(np.uint8).data
+    return np.ascontiguousarray(as_declared(array, datatype)).reshape(-1).view(np.uint8).data
 
 
 def _json_form(array: Array, wanted: WantedOutput) -> Any:
@@ -274,9 +282,22 @@ def _json_form(array: Array, wanted: WantedOutput) -> Any:
     flat = array.ravel()  # contiguous, as orjson needs it
     if datatype.kind == "bytes":  # the code of a model may return ``bytes``
         return [str(element, "utf-8") if isinstance(element, bytes) else element for element in flat.tolist()]
+    rounded = as_declared(flat, datatype)
+    if rounded is not flat:
+        flat = _keep_large_values(flat, rounded)
     if datatype.kind == "float" and not _are_finite(flat):
         return _with_names(flat, flat[~np.isfinite(flat)])
     return flat
+
+
+def _keep_large_values(exact: Array, rounded: Array) -> Array:
+    """JSON has room for all digits, and a client that reads them as float32 gets the rounded value anyway."""
+    is_large = (np.abs(rounded) >= LARGE_VALUE) & np.isfinite(rounded)
+    if not is_large.any():
+        return rounded
+    kept = exact.copy()
+    kept[~is_large] = rounded[~is_large].astype(str)  # the shortest text of each, whatever the other rows are
+    return kept
 
 
 def _are_finite(flat: Array) -> bool:

@@ -3,15 +3,20 @@
 import json
 import math
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import numpy as np
 
 from agent.features.tables.workers.columns import TableColumn, class_name
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.column_kinds import column_name
 
+Candidates: TypeAlias = tuple[tuple[str, int | None], ...]
+
+DOUBT: Final = "WARNING: only"
+"""Begins the remark that another column may have a list of numbers."""
 _INTEGERS: Final = dict(enumerate(("int8", "uint8", "int16", "uint16", "int32", "uint32", "int64", "uint64"), 9))
 """The types of categories in XGBoost's files."""
 _STATE: Final = (
@@ -91,8 +96,7 @@ def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn], r
     lists = booster.pandas_categorical
     if not lists:
         return stated
-    ranges = read_feature_ranges(booster)
-    codes = {at: {*map(int, seen.split(":"))} - {-1} for at, seen in enumerate(ranges) if seen[0] not in "[n"}
+    codes = _read_codes(read_feature_ranges(booster))
     declared = re.search(r"^\[categorical_feature: ([\d,]+)\]", booster.model_to_string(num_iteration=1), re.MULTILINE)
     marked = {*map(int, declared[1].split(",") if declared else ()), *codes}
     certain = {at for at, column in columns.items() if column.stated or column.has_categories}
@@ -101,22 +105,76 @@ def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn], r
     if len(places) != len(lists) or any(max(codes.get(at) or [0]) >= len(found[at]) for at in places):
         raise _unknown_columns(lists)
 
-    last_codes = _find_columns_like_codes(booster, ranges)
-    for at in sorted(found.keys() - certain):
-        count = len(found[at])
-        rivals = [last for other, last in last_codes.items() if other not in found and last < count]
-        if not rivals or at not in columns or found[at] == [*range(count)]:
+    rivals = _find_rivals(booster, found)
+    other_places, is_as_good = _find_other_places(booster, places, rivals, certain)
+    for at, other in zip(places, other_places or places, strict=True):
+        if at in certain or at not in columns or (at == other and _are_codes(found[at])):
             continue
-        are_words = not all(_is_number(category) for category in found[at])
-        has_better_rival = not are_words and codes.get(at) and max(rivals) > max(codes[at])
-        if not has_better_rival and count - 1 not in rivals:
-            continue
-        remark = f"only {columns[at].name!r} takes {_show(found[at])}; if another column has them"
-        if are_words:  # if they belong to the other column, its requests are refused
-            remarks.append(f"{remark}, {_STATE}")
-        else:  # released programs push such files, which is right unless they were fitted with categorical_feature
-            remarks.append(f"WARNING: {remark}, the predictions will be wrong; {_STATE}")
+        remark = f"{columns[at].name!r} takes {_show(found[at])}; if another column has them"
+        if at != other and is_as_good:  # another table gives the same file, and for that one the push is right
+            remarks.append(f"{DOUBT} {remark}, the predictions will be wrong; {_STATE}")
+        elif at != other or len(found[at]) - 1 in rivals.values():
+            remarks.append(f"only {remark}, {_STATE}")
     return found
+
+
+def list_category_candidates(booster: Any, names: Mapping[int, str], listed: Collection[int]) -> Candidates:
+    """Return ``ModelNames.category_candidates``; the columns are given by their places."""
+    if len(listed) != len(booster.pandas_categorical or ()) or not listed or not names.keys() >= {*listed}:
+        return ()
+    rivals = _find_rivals(booster, listed)
+    if not _find_other_places(booster, sorted(listed), rivals)[0]:
+        return ()
+    splits = booster.feature_importance()  # without any, a column's values show no wrong answer
+    highest = {at: last if splits[at] else None for at, last in rivals.items()} | dict.fromkeys(listed)
+    return tuple((column_name(names[at]), highest[at]) for at in sorted(highest.keys() & names.keys()))
+
+
+def _find_rivals(booster: Any, listed: Collection[int]) -> dict[int, int | None]:
+    """Return the highest code of each other column that may have had a list; None if the trees ignore the column."""
+    ranges = read_feature_ranges(booster)
+    longest = max(map(len, booster.pandas_categorical))
+    rivals: dict[int, int | None] = {at: None for at, seen in enumerate(ranges) if seen == "none"}
+    rivals |= {at: last for at, last in _find_columns_like_codes(booster, ranges).items() if last < longest}
+    return {at: last for at, last in rivals.items() if at not in listed}
+
+
+def _find_other_places(
+    booster: Any, places: Sequence[int], rivals: Mapping[int, int | None], certain: Collection[int] = ()
+) -> tuple[tuple[int, ...], bool]:
+    """Return the other places for the lists that leave the fewest categories unused, and whether they fit as well.
+
+    Only places count with which requests would get wrong answers; there may be none. The lists keep their order. A
+    rival cannot have had words, since as a column of numbers it would refuse them.
+    """
+    lists = booster.pandas_categorical
+    codes = _read_codes(read_feature_ranges(booster))
+    last_codes = {at: last or 0 for at, last in rivals.items()} | {at: max(codes.get(at) or [0]) for at in places}
+    # The unused categories and the places, by the number of placed lists and by whether that changes an answer.
+    best: dict[tuple[int, bool], tuple[int, tuple[int, ...]]] = {(0, False): (0, ())}
+    for at, last in sorted(last_codes.items()):
+        before = best
+        best = {} if at in certain else dict(before)
+        for (count, differs), (unused, taken) in before.items():
+            if count == len(lists) or last >= len(lists[count]):
+                continue
+            if at in rivals and not all(map(_is_number, lists[count])):
+                continue
+            key = count + 1, differs or (at != places[count] and not _are_codes(lists[count]))
+            extended = unused + len(lists[count]) - 1 - last, (*taken, at)
+            best[key] = min(best.get(key, extended), extended)
+    own = sum(len(categories) - 1 - last_codes[at] for at, categories in zip(places, lists, strict=True))
+    unused, taken = best.get((len(lists), True), (0, ()))
+    return taken, unused <= own
+
+
+def _read_codes(ranges: Sequence[str]) -> dict[int, set[int]]:
+    """Return the codes of each column that is split by category."""
+    return {at: {*map(int, seen.split(":"))} - {-1} for at, seen in enumerate(ranges) if seen[0] not in "[n"}
+
+
+def _are_codes(categories: Sequence[Any]) -> bool:
+    return [*categories] == [*range(len(categories))]
 
 
 def _find_columns_like_codes(booster: Any, ranges: Sequence[str]) -> dict[int, int]:

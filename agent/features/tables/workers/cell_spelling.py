@@ -53,6 +53,7 @@ def describe_texts(cells: Any, categories: Sequence[Any]) -> Spelling:
         time_format=_find_time_format(filled),
         words_like_gaps=tuple(sorted(texts & MISSING_IN_PANDAS)),
         has_float_texts=not codes and any(text.endswith(".0") for text in fractions),
+        has_crlf={end for text in texts for end in re.findall(r"\r?\n", text)} == {"\r\n"},
         has_word_classes=are_words(filled),
         doubts_gap_words=not categories and not cells.hasnans,
     )

@@ -1,7 +1,6 @@
 """Compares a converted model with its original on made-up rows, which it reads as a site reads a request."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -14,6 +13,7 @@ from agent.foundation.errors import UsageError
 from agent.logic.serving.named.answers import DIGITS
 from agent.logic.serving.named.model_names import ModelNames
 from agent.logic.serving.named.rows import Row, RowReader
+from agent.workers.runtime.unrounded_values import with_unrounded_values
 
 ROWS, ROWS_MIN = 1000, 100
 """Rows that are made up, and how many of them the original must answer; it may refuse negative numbers, say."""
@@ -24,8 +24,8 @@ CERTAIN, HALVINGS = 0.99, 20
 """The search for rows whose probabilities are all lower ends at a millionth of the distance between two rows."""
 LANDMARK_MAX: Final = 1e30
 """Larger thresholds only separate missing values from all others."""
-FAR: Final = (1e24, 1e30)
-"""Beyond the thresholds of any tree, and within the range of float32."""
+USUAL_SHARES: Final = (0.1, 0.9)
+"""The quantiles between which values count as usual. Some made-up rows have zeros or negative numbers on purpose."""
 TIME_MIN: Final = 1e9
 """Seconds since 1970 are above it. Smaller values, such as prices, keep the float32 that their clients expect."""
 FLOAT64_ROUNDING: Final = 1e-12
@@ -69,16 +69,6 @@ class Original:
             half = len(rows) // 2
             return self.accepts(rows[:half]) + self.accepts(rows[half:]) if half else [False]
 
-    def extrapolates(self) -> bool:
-        """Whether its values grow with its inputs. Then made-up rows do not show how large the real ones are."""
-        for sign in (1, -1):
-            rows = [[sign * far if column.is_number else column.usual_cell() for column in self.columns] for far in FAR]
-            with suppress(ValueError):  # it may refuse negative numbers, say
-                nearer, farther = self.answers(rows)
-                if (nearer != farther).any() or np.isinf(farther).any():
-                    return True
-        return False
-
 
 def compare(
     original: Original, content: bytes, names: ModelNames, random: np.random.Generator, *, checks_units: bool = True
@@ -111,16 +101,16 @@ def compare(
 
 def _check_digits(ours: Any, theirs: Any, *, keeps_digits: bool, checks_units: bool) -> None:
     """Refuse values such as times, whose differences lie in the digits that float32 lacks."""
-    if not keeps_digits:  # sites answer with these digits
+    declared = ours.dtype if keeps_digits else np.float32
+    if not keeps_digits and ours.dtype == np.float32:  # older sites answer with these digits
         ours = np.char.mod(f"%.{DIGITS}g", ours).astype(np.float32)
     spread = np.ptp(theirs, axis=0)
-    size = abs(theirs).min(axis=0)
-    rounding = abs(theirs.astype(ours.dtype) - theirs).max(axis=0)
+    rounding = abs(theirs.astype(declared) - theirs).max(axis=0)
+    size, usual_max = np.quantile(abs(theirs), USUAL_SHARES, axis=0)
     error = abs(ours - theirs).max(axis=0)
     # Far from zero, as times are, an error can be a tiny share of the value and still be minutes.
-    loses_units = (
-        checks_units & (size > np.maximum(spread, TIME_MIN)) & (error >= np.maximum(1, FLOAT64_ROUNDING * size))
-    )
+    is_far_from_zero = size > np.maximum(usual_max - size, TIME_MIN)
+    loses_units = checks_units & is_far_from_zero & (error >= np.maximum(1, FLOAT64_ROUNDING * size))
     if ((rounding > DIFFERENCE_MAX * spread) | loses_units)[spread > 0].any():
         raise UsageError("its predictions need more digits than float32 has")
 
@@ -170,7 +160,7 @@ def _measure_differences(ours: Any, theirs: Any, scores: Scores) -> Any:
 def outputs_of(content: bytes, names: ModelNames, rows: Sequence[Row]) -> list[Any]:
     """Run the converted model, on as many rows at once as a request may have."""
     inputs = {name: build_input(terms, rows) for name, terms in names.terms.items()}
-    session = session_of(content)
+    session = session_of(with_unrounded_values(content))
     batch_size = names.rows_max or len(rows)
     results = []
     for start in range(0, len(rows), batch_size):

@@ -109,11 +109,11 @@ def convert(
             names = layout.add_types(names)
         elif scores.is_classifier and not is_as_of_0_5:
             names = replace(names, has_text_labels=are_text_labels(own_labels, classes))
+        if not is_as_of_0_5:
+            names = replace(names, category_candidates=graph.category_candidates)
         content = _file(graph, scores, names, classes, width)
         random = np.random.default_rng(seed)
-        # The library would answer with FP64, but clients of a linear model that was pushed without rows decode FP32.
-        may_round = is_as_of_0_5 or (layout is None and not scores.is_classifier and original.extrapolates())
-        agreement, records = compare(original, content, names, random, checks_units=not may_round)
+        agreement, records = compare(original, content, names, random, checks_units=not is_as_of_0_5)
     taken = listed_columns([column.name for column in found if column.is_read])
     taken = taken if fits(packed(names.written())) else f"only lists of {len(found)} numbers, because {TOO_WIDE}"
     report = [f"the model takes {taken}", *graph.remarks, agreement]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from agent.features.tables.workers.agreement import TOLERANCES, describe_difference
-from agent.features.tables.workers.booster_categories import read_feature_ranges
+from agent.features.tables.workers.booster_categories import DOUBT, read_feature_ranges
 from agent.features.tables.workers.layout import CATEGORY, CODES, SPARSE, UNREAD, Layout
 from agent.features.tables.workers.library_check import CheckedModel, check_library
 from agent.features.tables.workers.model_parts import (
@@ -82,7 +82,9 @@ def decide(model: Any, sample: Sample | None, options: TableOptions) -> Decision
         except Exception as error:  # noqa: BLE001 - whatever stops a converter, the library still answers
             reason = summarize_error(error)
         else:
-            report = [*converted.report, *agreement, "ONNX Runtime serves it"]
+            # The conversion takes the check's columns of categories as stated, even if a CSV file has left them open.
+            doubts = [remark for remark in checked.remarks if remark.startswith(DOUBT)] if checked else []
+            report = [*converted.report, *doubts, *agreement, "ONNX Runtime serves it"]
             return Decision(ONNX, converted.content, report, unchecked)
 
         checked = checked or check_library(model, sample, options)

@@ -240,7 +240,11 @@ class Layout:
 
     def write(self) -> bytes:
         """Return it as JSON."""
-        return json.dumps(asdict(self)).encode()
+        found = asdict(self)
+        for column in found["inputs"]["columns"]:
+            if not column["spelling"]["has_crlf"]:  # so the file stays that of release 0.5
+                del column["spelling"]["has_crlf"]
+        return json.dumps(found).encode()
 
     @classmethod
     def read(cls, content: bytes) -> Self:

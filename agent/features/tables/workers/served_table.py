@@ -7,13 +7,15 @@ from typing import Any, Final
 import numpy as np
 
 from agent.features.tables.workers.answer_form import write_labels
+from agent.features.tables.workers.booster_categories import Candidates, list_category_candidates
 from agent.features.tables.workers.columns import INPUT
-from agent.features.tables.workers.layout import Layout
+from agent.features.tables.workers.layout import CATEGORY, Layout
+from agent.features.tables.workers.model_parts import is_kind, library_of, steps_of
 from agent.features.tables.workers.naming import TOO_WIDE
 from agent.features.tables.workers.predictor import Answers, Predictor
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import FREE, TABLE_LIBRARY, Signature, TensorSpec
-from agent.logic.serving.named.model_names import NOTE, ModelNames, fits, packed
+from agent.logic.serving.named.model_names import CLASS, NOTE, NUMBER, ModelNames, fits, packed
 
 _DATATYPES: Final = {"float32": "FP32", "float64": "FP64", "int64": "INT64"}
 
@@ -24,7 +26,7 @@ class ServedTable:
     def __init__(self, model: Any, layout: Layout) -> None:
         self.layout = layout
         names = layout.answers.name_outputs(layout.inputs.name_inputs())
-        self.names = replace(names, mixes_rows=layout.mixes_rows)
+        self.names = replace(names, mixes_rows=layout.mixes_rows, category_candidates=_find_candidates(model, layout))
         self._predictor = Predictor(model, layout.missing)
         targets = len(layout.answers.classes)
         if targets > len(self._predictor.classes):  # see ``Predictor.find_targets``
@@ -62,3 +64,23 @@ class ServedTable:
     def _answer_no_rows(self) -> dict[str, Any]:
         form = self.layout.answers
         return form.write_outputs(Answers(np.empty((0, len(form.classes))), np.empty((0, form.width))))
+
+
+def _find_candidates(model: Any, layout: Layout) -> Candidates:
+    """Sites of 0.5 refuse a layout with a new field, so these come from the model.
+
+    The layout does not say whether the user has named the columns. So no row may be refused, and the highest values
+    are left out.
+    """
+    first = steps_of(model)[0]
+    if library_of(first) != "lightgbm":
+        return ()
+    columns = layout.inputs.columns
+    names = {
+        at: column.name
+        for at, column in enumerate(columns)
+        if column.type == (CLASS if column.dtype == CATEGORY else NUMBER)
+    }
+    listed = [at for at, column in enumerate(columns) if column.dtype == CATEGORY]
+    booster = first if is_kind(first, "Booster") else first.booster_
+    return tuple((name, None) for name, _ in list_category_candidates(booster, names, listed))

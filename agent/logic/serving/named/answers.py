@@ -9,6 +9,7 @@ from typing import Any
 
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.bundles.cell_values import TRUTH
+from agent.logic.serving.datatypes import LARGE_VALUE
 from agent.logic.serving.named.answer_columns import AnswerColumns, first_answer
 from agent.logic.serving.named.model_names import BOOLEAN, INTEGER, NUMBER, Entry, ModelNames, Prediction
 
@@ -194,7 +195,9 @@ def named_answers(
         _check_scores(scores[:width], width)
         raise AtollError(UNFIT)
     _check_scores(scores, width)
-    write: _WriteNumbers = list if keeps_digits else _round_all
+    write: _WriteNumbers = _round_all if has_classes else _round_small
+    if keeps_digits:
+        write = list
     if has_classes:
         return _name_classes(classes, _probabilities(scores, width, is_logits=prediction.is_logits), write)
     return {
@@ -247,3 +250,13 @@ def _softmax(logits: Sequence[float]) -> list[float]:
 def _round_all(numbers: Sequence[float]) -> list[float]:
     written = (f"%.{DIGITS}g " * len(numbers)) % tuple(numbers)
     return [*map(float, written.split())]
+
+
+def _round_small(numbers: Sequence[float]) -> list[float]:
+    """Seven digits would round a time in seconds since 1970 to a quarter of an hour."""
+    rounded = _round_all(numbers)
+    if min(rounded) > -LARGE_VALUE and max(rounded) < LARGE_VALUE:
+        return rounded
+    return [
+        float(number) if abs(short) >= LARGE_VALUE else short for number, short in zip(numbers, rounded, strict=True)
+    ]

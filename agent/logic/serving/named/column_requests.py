@@ -32,10 +32,11 @@ from agent.logic.serving.named.input_conversion import (
     NamedInput,
     check_count,
     check_rows,
+    parse_cells,
 )
 from agent.logic.serving.named.model_names import ModelNames, names_of
 from agent.logic.serving.named.rows import RowReader
-from agent.logic.serving.plain_input_conversion import JSON_BYTES_MAX, parsed_json
+from agent.logic.serving.plain_input_conversion import JSON_BYTES_MAX
 from agent.logic.serving.request import ID_CHARS_MAX
 
 CELLS_MAX: Final = 2 * VALUES_MAX
@@ -121,7 +122,7 @@ def read_column_request(message: Message, signature: Signature, ignored: Sequenc
     if _has_own_inputs(text, signature):
         return None
     try:
-        header = parsed_json(text)
+        header = parse_cells(text, names)
         if not _are_columns(header["inputs"], names, signature):
             return None
     except (LookupError, TypeError, ValueError):

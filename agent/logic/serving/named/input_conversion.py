@@ -20,7 +20,7 @@ from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.datatypes import ARRAY_CODES
 from agent.logic.serving.error_responses import TooLarge
 from agent.logic.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
-from agent.logic.serving.json_with_nan import read_json
+from agent.logic.serving.json_with_nan import may_have_long_floats, read_json, read_long_integers
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.answer_columns import AnswerColumns, first_answer, write_answers
 from agent.logic.serving.named.answers import (
@@ -34,7 +34,8 @@ from agent.logic.serving.named.answers import (
 )
 from agent.logic.serving.named.columns import Columns, count_rows, pack_numbers, pack_texts, to_rows
 from agent.logic.serving.named.csv_rows import CSV, has_column, is_csv, is_uploaded_csv, read_csv, recode_csv
-from agent.logic.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
+from agent.logic.serving.named.model_names import IMAGE, NUMBER, TEXT, ModelNames, names_of
+from agent.logic.serving.named.open_categories import check_assignment
 from agent.logic.serving.named.rows import Row, RowReader
 from agent.logic.serving.named.text_steps import TEXT_CHARS_MAX
 from agent.logic.serving.named.written_cells import find_stated_notation
@@ -300,6 +301,14 @@ def read_question(
     return check_rows(given, names, signature)
 
 
+def parse_cells(text: bytes, names: ModelNames) -> Any:
+    """As ``parsed_json``. An integer or a category such as ``9007199254740993.0`` keeps its last digit."""
+    found = parsed_json(text)
+    if names.column_types != {NUMBER} and may_have_long_floats(text):
+        return read_long_integers(text)
+    return found
+
+
 def check_rows(given: Given, names: ModelNames, signature: Signature) -> NamedInput:
     """Return the question for these rows; raises like ``read_question``."""
     count = 1 if isinstance(given, dict) else len(given)
@@ -313,6 +322,8 @@ def check_rows(given: Given, names: ModelNames, signature: Signature) -> NamedIn
         cells = reader.read_single(given)
     if names.text_inputs:
         _check_texts(cells, names)
+    if names.category_candidates:
+        check_assignment(cells, names)
     return NamedInput(names, signature, cells, given, count)
 
 
@@ -389,7 +400,7 @@ class _Body:
         if not body or (self._only and not is_json and not is_structured):
             return _NO_JSON
         try:
-            return parsed_json(body)
+            return parse_cells(body, self._names)
         except ValueError as error:
             if is_json or (is_structured and not self._only):
                 raise UsageError("the body is not JSON", why=str(error)) from None

@@ -29,6 +29,8 @@ class Spelling(Struct):
     """Those that are numbers are written as Python writes a float, such as ``12.0``."""
     doubts_gap_words: bool = False
     """Nothing has shown whether a further word such as ``NA`` is a category or a missing value."""
+    has_crlf: bool = False
+    """Their lines end with CRLF, which the reader of CSV turns into LF."""
     has_number_classes: bool = False
     """The library has the classes as numbers or booleans, so any other text is a mistake and no unseen class."""
     has_word_classes: bool = False
@@ -52,6 +54,7 @@ def read_spelling(found: Mapping[str, Any]) -> Spelling:
         words_like_gaps=tuple(map(str, found.get("words_like_gaps", ()))),
         has_float_texts=bool(found.get("has_float_texts")),
         doubts_gap_words=bool(found.get("doubts_gap_words")),
+        has_crlf=bool(found.get("has_crlf")),
         has_number_classes=bool(found.get("has_number_classes")),
         has_word_classes=bool(found.get("has_word_classes")),
         zone=str(found.get("zone", "")),

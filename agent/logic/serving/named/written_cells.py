@@ -132,6 +132,8 @@ def _respell_category(column: Column, cell: str) -> str | None:
 def _respell_text(column: Column, cell: str) -> str | int | None:
     """Read a category that the model's library gets as a text."""
     text = cell.strip() if column.spelling.is_trimmed else cell
+    if column.spelling.has_crlf:
+        text = re.sub(r"\r?\n", "\r\n", text)
     _check_formula(column, text)
     if column.may_be_missing and text in MISSING_IN_PANDAS and text not in column.spelling.words_like_gaps:
         if column.spelling.doubts_gap_words:

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 FLOAT: Final = 1
 FLOAT16: Final = 10
+DOUBLE: Final = 11
 """``TensorProto.DataType``."""
 
 _ATTRIBUTE_FORMS: Final = {float: ("f", "FLOAT"), int: ("i", "INT"), bytes: ("s", "STRING")}

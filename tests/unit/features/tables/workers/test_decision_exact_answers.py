@@ -1,21 +1,30 @@
 """Values and labels are the library's own, also after a push without rows."""
 
+import json
+
+import catboost
 import lightgbm
 import numpy as np
 import pandas as pd
 import pytest
 import xgboost
 from sklearn import ensemble, linear_model, tree
+from sklearn.compose import TransformedTargetRegressor
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import PolynomialFeatures, StandardScaler
+from tritonclient.http import InferenceServerClient, InferInput, InferRequestedOutput
 
 from agent.client import frames
 from agent.client.fitted_models import save_fitted
 from agent.features.tables.workers.decision import decide
+from agent.features.tables.workers.graph import session_of
 from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.saved_models import load
+from agent.logic.serving.named.input_conversion import Message
 from agent.logic.serving.named.model_names import names_of
 from agent.logic.serving.tensor_meaning import read_meaning
 from tests.served_tables import ask_library, check_answers, push
-from tests.unit.features.tables.workers.example_rows import AMOUNT, GRADE, LGB, NUMBERS, ROWS, encode
+from tests.unit.features.tables.workers.example_rows import AMOUNT, CAT, GRADE, LGB, NUMBERS, ROWS, encode
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -29,6 +38,50 @@ def test_a_linear_model_without_rows_has_the_one_float32_output_of_release_0_5(o
     served = push(model)
     assert [(output.name, output.datatype.name) for output in served.signature.outputs] == [("value", "FP32")]
     assert served.decision.content == decide(model, None, TableOptions(is_as_of_0_5=True)).content
+
+
+TRIPS = NUMBERS.assign(left_at=NOW + 4e4 * np.arange(len(NUMBERS)))
+ARRIVALS = TRIPS.left_at + 90 * TRIPS.age
+
+
+@pytest.mark.parametrize(
+    "model",
+    [
+        linear_model.LinearRegression(),
+        make_pipeline(StandardScaler(), linear_model.Ridge()),
+        make_pipeline(StandardScaler(), linear_model.GammaRegressor(alpha=0)),
+        make_pipeline(StandardScaler(), PolynomialFeatures(), linear_model.LinearRegression()),
+        TransformedTargetRegressor(linear_model.LinearRegression(), func=np.log, inverse_func=np.exp),
+        ensemble.BaggingRegressor(linear_model.Ridge(), 3),
+    ],
+)
+def test_a_predicted_time_keeps_its_seconds_without_rows(model):
+    model.fit(TRIPS, ARRIVALS)
+    values = [answer["value"] for answer in push(model).ask(TRIPS)]
+    assert values == pytest.approx(model.predict(TRIPS), abs=1e-3, rel=0)
+
+
+@pytest.mark.parametrize("is_binary", [True, False])
+def test_a_client_of_float32_gets_the_tensor_that_the_file_gives(is_binary):
+    served = push(linear_model.LinearRegression().fit(TRIPS, ARRIVALS))
+    features = TRIPS.to_numpy() * np.resize([1, 1e-5 / 3, -1, 1e30], (len(TRIPS), 1))
+    tensor = InferInput("features", [*features.shape], "FP64").set_data_from_numpy(features)
+    request = InferenceServerClient.generate_request_body([tensor], [InferRequestedOutput("value", is_binary)])
+    body, json_bytes = served.infer(Message(*request))
+    header = json.loads(body[:json_bytes])["outputs"][0]
+    found = np.frombuffer(body[json_bytes:], "<f4") if is_binary else np.float32(header["data"])
+    (wanted,) = session_of(served.decision.content).run(None, {"features": features})
+    assert header["datatype"] == "FP32"
+    np.testing.assert_array_equal(found, wanted.ravel())
+
+
+def test_a_small_value_keeps_seven_digits_beside_a_time():
+    model = linear_model.Ridge().fit(TRIPS, ARRIVALS)
+    served = push(model)
+    rows = TRIPS[:2].assign(left_at=[1 / 3, NOW + 0.25], age=0)
+    small, time = (answer["value"] for answer in served.ask(rows))
+    assert small == served.ask(rows[:1])[0]["value"] == float(f"{small:.7g}")
+    assert time == pytest.approx(model.predict(rows)[1], abs=1e-3, rel=0)
 
 
 @pytest.mark.parametrize("has_rows", [True, False])
@@ -112,6 +165,13 @@ def test_the_type_str_keeps_the_spaces_of_a_category():
 def test_a_category_with_a_windows_line_end_is_found_in_csv():
     rows = ROWS.assign(city=np.array(["Rome", "Oslo\r\nNorth", "Bern\0"], object)[GRADE])
     model = encode(linear_model.Ridge()).fit(rows, AMOUNT)
+    check_answers(push(model, rows=rows).ask(rows.to_csv(index=False).encode()), ask_library(model, rows))
+
+
+@pytest.mark.parametrize("line_end", ["\r\n", "\n"])
+def test_catboost_gets_the_line_ends_of_its_rows_from_csv(line_end):
+    rows = ROWS.assign(city=np.array(["Rome", f"Oslo{line_end}North", "Bern"], object)[GRADE])
+    model = catboost.CatBoostRegressor(**CAT, cat_features=["city"]).fit(rows, 1.0 * (GRADE == 1))
     check_answers(push(model, rows=rows).ask(rows.to_csv(index=False).encode()), ask_library(model, rows))
 
 

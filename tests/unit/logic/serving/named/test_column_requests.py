@@ -17,6 +17,7 @@ from agent.foundation.errors import UsageError
 from agent.logic.serving.named.column_requests import read_column_request
 from agent.logic.serving.named.column_tensors import read_outputs
 from agent.logic.serving.named.input_conversion import Message, read_question
+from agent.logic.serving.named.model_names import INTEGER, Column, ModelNames, Term
 
 ROWS = [ROW, ROW | {"bmi": None, "ward": "1"}]
 TENSOR = read_question(json.dumps(ROWS).encode(), JSON, model(TABLE)).request()
@@ -119,3 +120,17 @@ def test_any_value_in_the_header_is_read_or_refused(value):
         text = json.dumps(header | change).encode()
         with suppress(UsageError):
             read_column_request(Message(text + body[json_bytes:], len(text)), model(TABLE))
+
+
+@pytest.mark.parametrize("written", ["9007199254740993.0", "9.007199254740993e15", "9.007199254740993E+15"])
+def test_a_long_integer_with_a_point_keeps_its_last_digit(written):
+    signature = model(ModelNames((Column("id", INTEGER),), terms={"x": (Term("id"),)}))
+    row = read_question(f'{{"id": {written}}}'.encode(), JSON, signature)
+    body = f'{{"inputs": [{{"name": "id", "datatype": "INT64", "shape": [1], "data": [{written}]}}]}}'
+    column = read_column_request(Message(body.encode(), None), signature).question
+    assert row.rows == column.rows == [{"id": 2**53 + 1}]
+
+
+def test_a_number_in_json_keeps_its_value_beyond_the_datatype_of_its_column():
+    request = read(inputs(age={"datatype": "INT8", "data": [300, 61]}))
+    assert [row["age"] for row in request.question.rows] == [300, 61]
