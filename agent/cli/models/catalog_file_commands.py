@@ -32,11 +32,17 @@ from agent.cli.models.rollout import continue_rollouts, note_outcome
 from agent.cli.models.unknown_locations import warn_of_unknown_places
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.caller import Caller, command_caller
-from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, submit_packed, unpack_body
+from agent.cli.shared.catalog_document_submission import (
+    find_body,
+    load_signer,
+    submit_bodies,
+    submit_packed,
+    unpack_body,
+)
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.confirmation import confirmation_of
-from agent.cli.shared.model_queries import list_all_versions
+from agent.cli.shared.model_queries import list_all_versions, list_versions
 from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.site_queries import read_status
@@ -80,17 +86,22 @@ def apply(args: argparse.Namespace) -> int:
     """Sign and submit the documents of the file that differ from the catalog."""
     caller, patience = command_caller(args), read_patience(args)
     result = apply_file(read_apply_options(args), caller)
-    if args.json:
-        print_json(result.as_apply_json())
-    else:
-        for entry in result.entries:
-            _print_entry(entry)
-        if any(entry.kind == "settings" for entry in result.changed):
-            print("`atoll settings status` shows which sites take the settings, and which refuse them")
+    print_changes(args, result)
     if patience is not None:
         sys.stdout.flush()  # a pipeline's log shows the changes while it waits
         wait_for_deployments(caller, result.deployments, patience)
     return 0
+
+
+def print_changes(args: argparse.Namespace, result: CatalogChanges) -> None:
+    """Print what was applied."""
+    if args.json:
+        print_json(result.as_apply_json())
+        return
+    for entry in result.entries:
+        _print_entry(entry)
+    if any(entry.kind == "settings" for entry in result.changed):
+        print("`atoll settings status` shows which sites take the settings, and which refuse them")
 
 
 def diff(args: argparse.Namespace) -> int:
@@ -107,8 +118,16 @@ def diff(args: argparse.Namespace) -> int:
 
 def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
     """Make the catalog what the file says, and return what that has changed."""
+    return _apply(options, *_read(options.file), caller)
+
+
+def apply_bodies(bodies: Iterable[Body], caller: Caller) -> CatalogChanges:
+    """Do what ``apply_file`` does with a file that has these documents, and no name."""
+    return _apply(ApplyOptions(Path("-")), "", {key_of(body): body for body in bodies}, caller)
+
+
+def _apply(options: ApplyOptions, name: str, wanted: dict[Key, Body], caller: Caller) -> CatalogChanges:
     with reporting_to(caller.reporter):
-        name, wanted = _read(options.file)
         client = caller.client
         may_be_behind = warn_of_unheard_login_sites(client) or is_catching_up(client)
         present = _present(client)
@@ -230,7 +249,7 @@ def rollback(args: argparse.Namespace) -> int:
             f"{client.this_site} knows no earlier version of {args.kind} {args.name}",
             mend="try `atoll history` at another site, or change it with `atoll apply`",
         )
-    row, found = _previous(documents, client.this_site) if args.to is None else _of_stamp(former, args.to)
+    row, found = _choose_restored(args, client, documents)
     key = Key(args.kind, args.name)
     # It is signed below as it is, and could be anything, such as a version of the agent.
     if key_of(found) != key:
@@ -248,10 +267,14 @@ def rollback(args: argparse.Namespace) -> int:
             mend=f"atoll rollback deployment {present.name} goes back to the previous version",
         )
     _check_restored_terms(client, found)
+    _warn_if_unproven(found, [body for _, body in documents])
+    _warn_if_retired(client, found)
+    restored = _to_sign_again(found, present)
+    if args.dry_run:
+        _print_restored(args, key, present, restored)
+        return 0
     # Scripts roll back with this command in an emergency: it must never wait for a person.
     confirm_losses(client, confirmation_of(args), [found], is_needed=False)
-    _warn_if_unproven(found, [body for _, body in documents])
-    restored = _to_sign_again(found, present)
     _warn_of_restarts(client, args, restored, present)
     changed = note_outcome(client, restored, present)
     if restored != found or changed is not restored:
@@ -260,12 +283,24 @@ def rollback(args: argparse.Namespace) -> int:
     else:
         # The signed bytes, as a newer version may have written fields that this one does not know.
         submit_packed(client, load_signer(args), [base64.b64decode(row.body)])
+    _print_restored(args, key, present, found)
+    return 0
+
+
+def _choose_restored(
+    args: argparse.Namespace, client: AdminClient, documents: list[tuple[DocumentRow, Body]]
+) -> tuple[DocumentRow, Body]:
+    if args.previous_version:
+        return _of_previous_version(client, documents)
+    return _previous(documents, client.this_site) if args.to is None else _of_stamp(documents[1:], args.to)
+
+
+def _print_restored(args: argparse.Namespace, key: Key, present: Body, restored: Body) -> None:
     if args.json:
         _print_changed_as_json([key])
     else:
-        _print_entry(CatalogEntry(key.kind, key.name, "changed", tuple(changes(present, found))))
-    _warn_if_paused(found)
-    return 0
+        _print_entry(CatalogEntry(key.kind, key.name, "changed", tuple(changes(present, restored))))
+    _warn_if_paused(restored)
 
 
 def _check_restored_terms(client: AdminClient, body: Body) -> None:
@@ -299,6 +334,22 @@ def _previous(documents: list[tuple[DocumentRow, Body]], site: str) -> tuple[Doc
     elif has_skipped:
         note(f"atoll: WARNING: {site} knows no other version that has passed its rollout")
     return row, present
+
+
+def _of_previous_version(client: AdminClient, documents: list[tuple[DocumentRow, Body]]) -> tuple[DocumentRow, Body]:
+    """The latest deployment of another version that is still there; one that never passed only if there is no other."""
+    (_, present), *former = documents
+    if not isinstance(present, Deployment):
+        raise UsageError("--previous-version is for a deployment", mend="leave it out")
+    others = {row.version for row in list_versions(client, present.model) if not row.is_retired} - {present.version}
+    unproven = find_unproven([body for _, body in documents])
+    for row, body in sorted(former, key=lambda document: document[1] in unproven):
+        if isinstance(body, Deployment) and body.is_active and body.version in others:
+            return row, body
+    raise NotFound(
+        f"{client.this_site} knows no version of {present.model} that was deployed before {present.version}",
+        mend="try `atoll history` at another site, or name a version with `atoll model deploy`",
+    )
 
 
 def _is_restored(former: Body, present: Body) -> bool:
@@ -422,10 +473,10 @@ def _check_comparison(model: str, terms: Rollout) -> None:
 
 
 def _trained_versions(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
-    """Return documents for the jobs' versions at which rollouts begin: new sites need them after the job forgets."""
+    """Return documents for the jobs' versions that are deployed: new sites need them after the job forgets."""
     found: dict[Key, Body] = {}
     for body in wanted.values():
-        if isinstance(body, Deployment) and body.is_active and body.rollout is not None:
+        if isinstance(body, Deployment) and body.is_active:
             key = Key("model", f"{body.model}:{body.version}")
             if key not in wanted and key not in present:
                 with suppress(NotFound):
@@ -544,6 +595,13 @@ def _of_stamp(former: Iterable[tuple[DocumentRow, Body]], stamp: Stamp) -> tuple
 def _warn_if_unproven(body: Body, history: list[Body]) -> None:
     if body in find_unproven(history):
         note("atoll: WARNING: that version has never passed its rollout")
+
+
+def _warn_if_retired(client: AdminClient, body: Body) -> None:
+    if isinstance(body, Deployment) and body.is_active:
+        version = find_body(client, ModelVersion, "model", f"{body.model}:{body.version}")
+        if version is not None and version.is_retired:
+            note(f"atoll: WARNING: {body.model}:{body.version} was removed, and sites may have deleted its files")
 
 
 def _warn_if_paused(body: Body) -> None:

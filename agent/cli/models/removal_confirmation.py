@@ -122,6 +122,9 @@ def confirm(
     loss = "; ".join(filter(None, (loss, *_sentences(_refusals(holdings)))))
     if not loss or confirmation.is_given:
         return
+    if confirmation.ask_browser is not None:
+        confirmation.ask_browser([loss])
+        return
     if confirmation.has_terminal:
         if confirmation.ask(f"{loss}. Continue?"):
             return

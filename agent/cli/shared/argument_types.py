@@ -123,6 +123,15 @@ def count_or_zero(text: str) -> int:
     return 0 if text == "0" else count(text)
 
 
+def limit_or_none(text: str) -> int:
+    """A rate or a quota; 0 for the word ``none``, since the number 0 could also mean that nothing is allowed."""
+    if text == "none":
+        return 0
+    if not (text.isascii() and text.isdigit() and int(text) > 0):
+        raise argparse.ArgumentTypeError(f"{text!r} is neither a whole number from 1 on, nor none")
+    return int(text)
+
+
 def share(text: str) -> float:
     """A share of samples, from 0.01 to 0.9."""
     if not re.fullmatch(r"0?\.\d{1,6}", text) or not 0.01 <= float(text) <= 0.9:  # noqa: PLR2004 - as in settings
@@ -224,6 +233,11 @@ def patterns(text: str) -> tuple[str, ...]:
     if len(found) > PATTERNS_MAX:
         raise argparse.ArgumentTypeError(f"{len(found)} patterns are given; the limit is {PATTERNS_MAX}")
     return found
+
+
+def patterns_or_any(text: str) -> tuple[str, ...]:
+    """Patterns; none of them for the word ``any``."""
+    return () if text == "any" else patterns(text)
 
 
 def patterns_or_none(text: str) -> tuple[str, ...]:

@@ -6,7 +6,7 @@ MANIFEST = Manifest(
     commands=Commands(
         "cli/commands.txt",
         verbs=(Verb("usage", "Serve models"), Verb("limits", "Serve models")),
-        before=(("app list", "app token"), ("app remove", "app token")),
+        before=tuple((f"app {verb}", "app token") for verb in ("create", "set", "list", "remove")),
     ),
     daemon=Daemon(
         wirings=(

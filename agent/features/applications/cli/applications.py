@@ -1,51 +1,29 @@
-"""``atoll app list`` and ``remove``; entries are written with ``atoll apply``."""
+"""``atoll app list`` and ``remove``."""
 
 import argparse
-from collections import Counter
-from dataclasses import replace
 
 from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, print_table
 from agent.cli.trust.application_tokens import find_fleet_tokens, list_own_ids, read_tokens
+from agent.features.applications.logic.listing import list_rows
 from agent.foundation.errors import NotFound
-from agent.foundation.json_object import JsonObject
 from agent.logic.catalog.document_lifetime import withdrawn
-from agent.logic.catalog.toml_format import table_of
 from agent.wire.documents.application import APPLICATION, ApplicationEntry
-
-
-class ApplicationRow(JsonObject):
-    """An application, as ``--json`` prints it."""
-
-    name: str
-    state: str
-    tokens: int
-    entry: dict[str, object] | None
 
 
 def list_applications(args: argparse.Namespace) -> int:
     """Print the applications that have an entry or a token, so that a misspelt name stands out."""
     client = admin_client(args)
     entries = {entry.name: entry for entry in find_bodies(client, ApplicationEntry, APPLICATION)}
-    tokens = read_tokens(client).tokens
-    counts = Counter(token.name for token in tokens if token.state in ("valid", "elsewhere", "suspended"))
-    rows = [
-        ApplicationRow(
-            name=name,
-            state=_find_state(entries.get(name), counts[name]),
-            tokens=counts[name],
-            entry=table_of(replace(entries[name], is_active=True)) if name in entries else None,
-        )
-        for name in sorted({*entries, *counts})
-    ]
+    rows = list_rows(entries, read_tokens(client).tokens)
     if args.json:
         print_json({"applications": rows})
         return 0
     print_table(
         ("application", "state", "tokens", "entry"),
         [(row.name, row.state, row.tokens, _describe(row.entry)) for row in rows],
-        nothing="There is no application; `atoll apply` takes a file with [application.NAME].",
+        nothing="There is no application; `atoll app create NAME` creates one.",
     )
     return 0
 
@@ -70,13 +48,6 @@ def remove(args: argparse.Namespace) -> int:
     else:
         print(f"removed: each site refuses {args.name} as soon as it hears of it")
     return 0
-
-
-def _find_state(entry: ApplicationEntry | None, tokens: int) -> str:
-    """The catalog does not tell a removal from a suspension, but only a suspension leaves tokens."""
-    if entry is None or entry.is_active:
-        return "active"
-    return "suspended" if tokens else "withdrawn"
 
 
 def _describe(table: dict[str, object] | None) -> str:

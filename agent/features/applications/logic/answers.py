@@ -4,6 +4,25 @@ from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
 
 
+class ApplicationRow(JsonObject):
+    """An application that has an entry or a token."""
+
+    name: str
+    state: str
+    """``active``, ``suspended`` or ``withdrawn``."""
+    tokens: int
+    entry: dict[str, object] | None
+    """The keys that differ from their defaults."""
+
+
+class ApplicationList(JsonObject):
+    """``GET /1/applications``."""
+
+    applications: list[ApplicationRow]
+    is_token_required: bool
+    """At the answering site. No entry applies to a request without a token."""
+
+
 class LimitBalance(JsonObject):
     """What is left of one limit."""
 
