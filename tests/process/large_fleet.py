@@ -80,7 +80,7 @@ class LargeFleet:
         self.members = AdminMembers(site, AdminNetwork(site, stub), None, list, stub.obstacles)
         self.models = AdminModels(stub, stub, stub)
         self.rollouts, self.upgrade = AdminRollouts(site), AdminUpgrade(site)
-        self.page_models = PageModels(site, self.models, self.rollouts, stub, ClusterModelRequests(site, stub, stub))
+        self.page_models = PageModels(site, self.models, self.rollouts, ClusterModelRequests(site, stub, stub))
 
     def views(self, reports: SiteReports) -> SiteViews:
         """The sites as the page gets them."""

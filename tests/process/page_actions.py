@@ -6,6 +6,7 @@ from chromium import FRAMES, Chromium
 
 DIALOG = "document.querySelector('dialog.action')"
 SUBMIT = "dialog.action [type=submit]"
+TABS_MAX = 100
 
 
 async def begin(browser: Chromium, address: str, action: str, **fields: str | bool) -> None:
@@ -15,7 +16,7 @@ async def begin(browser: Chromium, address: str, action: str, **fields: str | bo
     for name, value in fields.items():
         field = f"{DIALOG}.querySelector('[name={name}]')"
         await browser.run(f"{field}.{'checked' if isinstance(value, bool) else 'value'} = {json.dumps(value)}")
-        await browser.run(f"{field}.dispatchEvent(new Event('input'))")
+        await browser.run(f"{field}.dispatchEvent(new Event('input', {{bubbles: true}}))")
     await browser.click(SUBMIT)
 
 
@@ -38,3 +39,18 @@ async def act(browser: Chromium, address: str, action: str, expect: str = "done"
     """``begin`` and ``finish``; the browser must have the admin's key already."""
     await begin(browser, address, action, **fields)
     return await finish(browser, expect)
+
+
+async def tab_to(browser: Chromium, selector: str) -> None:
+    """Move the focus to the element with the keyboard."""
+    await browser.until(f"!!document.querySelector({json.dumps(selector)})")
+    for _ in range(TABS_MAX):
+        if await browser.run(f"document.activeElement.matches({json.dumps(selector)})"):
+            return
+        await browser.press("Tab")
+    raise AssertionError(f"the keyboard does not reach {selector}")
+
+
+async def shown_commands(browser: Chromium) -> list[str]:
+    """The commands that the open dialog says it equals."""
+    return (await browser.run(f"{DIALOG}.querySelector('.equals pre').textContent")).splitlines()

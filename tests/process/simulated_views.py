@@ -11,10 +11,10 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.site_listing import in_short
 from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES
-from agent.features.web_ui.daemon.page import models
+from agent.features.web_ui.daemon.page import commands, models
 from agent.foundation.ids import JobId
 from agent.wire.answers.waves import WaveSite
-from agent.wire.catalog_documents import Body, Deployment, Job, Rollout
+from agent.wire.catalog_documents import Body, Job
 from agent.wire.documents.kinds import BODIES
 
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
@@ -52,6 +52,8 @@ class SimulatedViews:
         self._sites = sorted(sites, key=lambda site: (site["jurisdiction"], site["region"], site["name"]))
         self.shapes: list[list[int]] = []
         """Shapes of the tensors that models were asked with."""
+        self.commands: list[list[str]] = []
+        """The arguments of those that the page has run."""
         self.has_rollouts = True
         self.is_held = False
         self.minute = 0
@@ -156,6 +158,7 @@ class SimulatedViews:
         return {
             "window_s": SAMPLE_S * SAMPLES,
             "sample_s": SAMPLE_S,
+            "placement": None,
             "rollout": rollout if self.has_rollouts else None,
             "versions": [
                 {
@@ -179,13 +182,6 @@ class SimulatedViews:
             "p99_ms_by_sample": [made.uniform(10, 25) if count else None for count in asked],
         }
 
-    async def draft(self, name: str, change: str) -> dict[str, Any]:
-        return {
-            "bodies": [_encoded(Deployment(name, "7", (), rollout=Rollout("6", is_paused=change == "pause")))],
-            "version": "6",
-            "former": "7",
-        }
-
     # --- trials, training and data flows ---------------------------------------------------------
     gpus: tuple[dict[str, object], ...] = ()
 
@@ -202,6 +198,8 @@ class SimulatedViews:
             *models.routes(self),
             web.get("/data/model/inputs", self._inputs),
             web.post("/data/model/ask", self._ask),
+            web.get("/data/model/examples", self._examples),
+            web.post("/commands", self._command),
             web.get("/1/jobs", self._jobs),
             web.get("/data/job", self._job),
             web.get("/1/audit/flows", self._flows),
@@ -231,6 +229,14 @@ class SimulatedViews:
         digits = {"name": "image", "datatype": "FP32", "shape": [-1, 1, 28, 28]}
         outputs = [{"name": "digit", "datatype": "FP32", "shape": [-1, 10]}]
         return answer({"name": "m", "platform": "onnx_onnxv1", "inputs": [digits], "outputs": outputs})
+
+    async def _examples(self, _: web.Request) -> web.Response:
+        example = {"title": "", "curl": MARKUP, "python": MARKUP, "files": []}
+        return answer({"examples": [example], "token_variable": "", "is_local": False})
+
+    async def _command(self, request: web.Request) -> web.Response:
+        self.commands.append(commands.arguments_of(await request.json()))
+        return web.Response(body=b'{"code": 0}\n', content_type="application/x-ndjson")
 
     async def _ask(self, request: web.Request) -> web.Response:
         """Tells the mean of the image."""

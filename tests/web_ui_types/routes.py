@@ -1,6 +1,6 @@
 """Which declared answer the web UI gets from which route."""
 
-from agent.features.applications.logic.answers import LimitList, UsageReport
+from agent.features.applications.logic.answers import ApplicationList, LimitList, UsageReport
 from agent.features.fleet_settings.logic.answers import SettingsOverview
 from agent.features.learning.logic.answers import CountsByDataset, FleetLearning, Labelled, Review, SamplePage
 from agent.features.privacy.logic.answers import Statistics
@@ -26,7 +26,13 @@ from agent.features.web_ui.logic.answers import (
     UnsignedDocuments,
     UnusedViews,
 )
-from agent.features.web_ui.logic.model_answers import DeploymentDraft, FleetRequests, ModelDetails, ModelOverview
+from agent.features.web_ui.logic.model_answers import (
+    FleetRequests,
+    ModelDetails,
+    ModelExamples,
+    ModelOverview,
+    TestedExample,
+)
 from agent.features.web_ui.logic.site_answers import SiteDetails, SiteNames, SitePage, UpgradeAtSite, UpgradePage
 from agent.features.web_ui.logic.traffic_answers import FleetTraffic
 from agent.foundation.fleet_answers import SiteLine
@@ -49,6 +55,7 @@ from agent.wire.answers.trust import People, Trust
 
 ROUTES: dict[str, object] = {
     "GET /1/admin-learning": FleetLearning,
+    "GET /1/applications": ApplicationList,
     "GET /1/applications/tokens": TokenList,
     "GET /1/audit/flows": Flows,
     "GET /1/backups/fleet": FleetBackups,
@@ -97,10 +104,11 @@ ROUTES: dict[str, object] = {
     "POST /data/job/cancel": Drafts,
     "GET /data/job/summary": JobDetails,
     "GET /data/model": ModelDetails,
+    "GET /data/model/examples": ModelExamples,
+    "POST /data/model/examples/test": TestedExample,
     "GET /data/model/inputs": object,  # the Open Inference Protocol defines it
     "GET /data/models": ModelOverview,
     "GET /data/models/requests": FleetRequests,
-    "POST /data/rollout/{change}": DeploymentDraft,
     "GET /data/site-names": SiteNames,
     "GET /data/sites": SitePage,
     "GET /data/sites/{name}": SiteDetails,

@@ -18,6 +18,7 @@ import pytest_asyncio
 from certificates import certificate
 from chromium import AIM, FRAMES, POLL_S, WAIT_S, Chromium
 from large_fleet import LargeFleet
+from page_actions import act, finish
 from PIL import Image
 from simulated_page import SimulatedPage
 from simulated_sites import PLACES
@@ -27,7 +28,7 @@ from agent.cli.shared.browser_link import write_redirect
 from agent.drivers.network import tls_handshake_limits
 from agent.drivers.system import keystore
 from agent.features.web_ui.daemon.page.access import PageAuthentication
-from agent.wire.catalog_documents import Deployment, Job, Rollout
+from agent.wire.catalog_documents import Job, Rollout
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300), pytest.mark.asyncio(loop_scope="module")]
 
@@ -310,13 +311,8 @@ async def test_a_thousand_models_can_be_found_and_their_rollouts_paused(browser:
     await browser.until("document.querySelector('.item')?.innerText === 'model-77'")
     assert await browser.run("document.activeElement.innerText") == "model-77"
     assert (await browser.run("document.title")).startswith("model-77 · Models · ")
-    await browser.until("document.querySelector('.actions button:enabled')?.innerText === 'Pause'")
-    await browser.click(".actions button")
-    await browser.choose_file("#signing-key", page.key)
-    await browser.until("told.includes('The rollout is paused: no further site switches')")
-    (signed,) = page.sites.signed
-    assert isinstance(signed, Deployment)
-    assert (signed.model, signed.rollout) == ("model-77", Rollout("6", is_paused=True))
+    await act(browser, "#/models/model-77", "Pause")
+    assert page.views.commands == [["rollout", "pause", "model-77"]]
 
 
 async def test_another_site_is_read_and_drained_with_the_admin_s_key(browser: Chromium, page: SimulatedPage) -> None:
@@ -435,7 +431,7 @@ async def test_a_rollout_that_begins_moves_nothing(browser: Chromium, page: Simu
     )
     page.views.has_rollouts = True
     page.tell("/data/model?name=model-11")
-    await browser.until("!!document.querySelector('.actions button:enabled')")
+    await browser.until("!!document.querySelector('[data-action=Pause]:enabled')")
     await browser.run(FRAMES)
     assert await browser.run("window.moved") == []
 
@@ -448,8 +444,8 @@ async def test_a_rollout_shows_what_is_not_measured_and_can_be_let_pass(browser,
     assert "p99_ms_max not measured it takes 100 requests" in await browser.run("document.body.textContent")
     await browser.click("p > button.for-admins")
     await browser.click("dialog .primary")
-    await browser.choose_file("#signing-key", page.key)
-    await browser.until("told.includes('The version may pass unmeasured')")
+    await finish(browser)
+    assert page.views.commands == [["rollout", "resume", "model-11", "--unmeasured"]]
 
 
 @with_few_sites

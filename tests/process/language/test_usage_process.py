@@ -25,8 +25,8 @@ from tests.unit.workers.tiny_gguf_models import generator
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 APPLICATIONS = "[application.shop]\nfirst_token_ms = 600000\n[application.bank]\nanswer_ms = 1\n"
-SHOW_LIMITS = """void import(new URL('limits.js', document.querySelector('script[type=module]').src))
-    .then((view) => view.mount(document.body, { get: async () => ({ applications: %s }) }))"""
+LIMIT_PROBLEMS = """import(new URL('limits.js', document.querySelector('script[type=module]').src))
+    .then((limits) => limits.problemsText(%s))"""
 FIGURES = ("requests", "prompt_tokens", "answer_tokens")
 TENSORS = json.dumps({"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]}).encode()
 
@@ -271,8 +271,7 @@ async def test_the_page_shows_a_viewer_the_report_and_a_missing_site(fleet, tmp_
             assert int(shown) == completed(rows)["shop"]["requests"]
             assert "Incomplete. tower" in await browser.run("document.querySelector('main').textContent")
             rows = [{"application": name, "limits": {}, "problem": "no answer"} for name in ("bank", "shop")]
-            await browser.run(SHOW_LIMITS % json.dumps(rows))
-            await browser.until("document.body.textContent.includes('bank, shop: no answer.')")
+            assert await browser.run(LIMIT_PROBLEMS % json.dumps(rows)) == "bank, shop: no answer."
         finally:
             await browser.close()
 

@@ -44,7 +44,7 @@ OPEN = {
     KEYS: """
         GET /1/status, GET /1/members, GET /1/root-certificate, GET /1/documents, GET /1/documents/history,
         GET /1/models, GET /1/route/explain, GET /1/rollouts, GET /1/downloads, GET /1/gpus, GET /1/placement,
-        GET /1/model-files,
+        GET /1/model-files, GET /1/applications,
         GET /1/placement/copies, GET /1/usage, GET /1/limits, GET /1/upgrade, GET /1/audit/flows, GET /1/privacy,
         GET /1/backups/fleet,
         GET /1/jobs, GET /1/jobs/{job}, GET /1/jobs/{job}/watch, GET /1/reviews, GET /1/reviews/{digest},

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 
-from agent.features.web_ui.logic.answers import Drafts
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
 from agent.wire.answers.models import ListedVersion, ModelAtSite, RequestMetrics
@@ -102,19 +101,60 @@ class ShownRollout(ModelRollout, ShortenedWaves):
     """A rollout with only the listed sites."""
 
 
+class Placement(JsonObject):
+    """The fields of a ``Deployment`` that say where it is served."""
+
+    is_active: bool
+    version: str
+    sites: Sequence[str]
+    tiers: Sequence[str]
+    regions: Sequence[str]
+    jurisdictions: Sequence[str]
+    replicas: int
+    replicas_min: int
+    replicas_max: int
+    idle_s: float
+    accelerator: str
+    memory_bytes_min: int
+    power_free_w_min: float
+
+
 class ModelDetails(JsonObject):
     """``GET /data/model``."""
 
     window_s: float
     sample_s: float
     versions: list[ShownVersion]
+    placement: Placement | None
+    """None if it has no deployment, like a model that a training job has published."""
     rollout: ShownRollout | None
     unanswered: list[Unanswered]
 
 
-class DeploymentDraft(Drafts):
-    """``POST /data/rollout/{change}``."""
+class ModelExample(JsonObject):
+    """One request, as code to copy."""
 
-    version: str
-    former: str
-    """The version that serves now."""
+    title: str
+    """What it asks of a language model; empty for other models."""
+    curl: str
+    python: str
+    files: list[str]
+    """The names of the files that it reads."""
+
+
+class ModelExamples(JsonObject):
+    """``GET /data/model/examples``. The request that the model most likely accepts comes first."""
+
+    examples: list[ModelExample]
+    token_variable: str
+    """The environment variable from which they read a token; empty if they send none."""
+    is_local: bool
+    """Their address works only on the site's machine."""
+
+
+class TestedExample(JsonObject):
+    """``POST /data/model/examples/test``."""
+
+    index: int
+    problem: str
+    """The gateway's response if the model has answered none of them; otherwise empty."""

@@ -19,8 +19,8 @@ def _is_used(core: Core) -> bool:
 
 DORMANT: Final = Dormant(
     is_used=_is_used,
-    routes=[PageRoute("viewer", web.get("/1/limits", WAKE))],
-    views=[View("limits", "Limits", "limits.js", "viewer", position=23, group="Serve", is_used=_is_used)],
+    routes=[PageRoute("viewer", web.get(path, WAKE)) for path in ("/1/limits", "/1/applications")],
+    views=[View("applications", "Applications", "applications.js", "viewer", position=21, group="Serve")],
     calls=[LimitReports, ReportsRequest, BalancesRequest],
     documents=[ApplicationEntry],
 )

@@ -2,7 +2,8 @@
 
 from aiohttp import web
 
-from agent.daemon.api.data_provenance import itemized, open_to_members
+from agent.daemon.api.data_provenance import itemized, no_data, open_to_members
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.models.feature import ModelsFeature
@@ -12,7 +13,10 @@ from agent.features.applications.daemon.limits.exchange import Exchange
 from agent.features.applications.daemon.limits.overview import Overview
 from agent.features.applications.daemon.limits.recount import Recount
 from agent.features.applications.daemon.usage.feature import UsageFeature
+from agent.features.applications.logic.answers import ApplicationList
 from agent.features.applications.logic.limits.coordinator import Coordinator
+from agent.features.applications.logic.listing import list_rows
+from agent.logic.site.entries_in_force import list_all_entries
 from agent.wire.documents.application import ApplicationEntry
 
 
@@ -26,6 +30,11 @@ def wire_limits(core: Core) -> Feature:
     exchange.is_recounted = recount.is_complete
     overview = Overview(core, coordinator, directory, exchange, recount)
 
+    async def list_applications(_: web.Request) -> web.Response:
+        tokens = core.get_feature(ModelsFeature).applications
+        rows = list_rows(list_all_entries(core.site), tokens.tokens())
+        return answer(ApplicationList(applications=rows, is_token_required=tokens.listen.is_token_required))
+
     async def resume() -> None:
         await exchange.last.load()
         exchange.follow_catalog()
@@ -37,7 +46,10 @@ def wire_limits(core: Core) -> Feature:
     core.effect_runner.on_trust.append(exchange.follow_catalog)
     core.lifecycle.close_later(exchange.close)
     return Feature(
-        routes=[PageRoute("viewer", web.get("/1/limits", itemized(overview.show)))],
+        routes=[
+            PageRoute("viewer", web.get("/1/limits", itemized(overview.show))),
+            PageRoute("viewer", web.get("/1/applications", no_data(list_applications))),
+        ],
         views=DORMANT.views,
         calls=[exchange.wrap, overview.wrap],
         checks=[open_to_members(overview.check_contact)],

@@ -28,19 +28,33 @@ from agent.features.web_ui.daemon.page.server import SESSION
 from agent.features.web_ui.logic.answers import CommandMessage
 from agent.foundation.errors import Busy, NotFound, UsageError
 
+_ENTRY = (
+    "models residency requests-per-minute tokens-per-minute requests-at-once requests-per-day tokens-per-day"
+    " requests-per-month tokens-per-month time-zone"
+)
+_PLACE = "sites everywhere replicas replicas-max replicas-min idle tiers regions jurisdictions gpu memory-min power-min"
 COMMANDS = {
     "admin remove --dry-run": "",
+    "app create": _ENTRY,
+    "app remove": "",
+    "app set": f"{_ENTRY} suspend resume",
     "app token create": "scope expires fleet",
     "app token revoke": "fleet id",
     "enrol key change": "limit ttl",
     "enrol key create": "names region tier jurisdiction limit ttl",
     "enrol key revoke": "",
     "issuer retire": "undo",
+    "model deploy": _PLACE,
+    "model remove": "",
+    "model undeploy": "",
     "publisher change": "expires",
     "publisher remove": "",
     "reviewer add": "",
     "reviewer remove": "keep-signatures",
+    "rollback deployment": "previous-version dry-run",
     "rollback settings": "",
+    "rollout pause": "",
+    "rollout resume": "again unmeasured",
     "settings pause": "",
     "settings resume": "again unmeasured",
     "site retire --force": "reason",  # what --force overrides comes back as a warning to confirm
@@ -83,6 +97,8 @@ def arguments_of(order: Mapping[str, Any]) -> list[str]:
         for value in given if isinstance(given, list) else [given]:
             if not isinstance(value, str | bool):
                 raise UsageError(f"{name}: expected text, true or false")
+            if name == "sites" and str(value).startswith("@"):  # the command would read that file
+                raise UsageError("sites: expected names of sites")
             if value:
                 arguments.append(f"--{name}" if value is True else f"--{name}={value}")
     if len(whole := " ".join(arguments)) > ARGUMENT_CHARS_MAX or "\0" in whole:

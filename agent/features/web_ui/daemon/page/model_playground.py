@@ -40,7 +40,7 @@ def routes(gateway: Gateway, token: Callable[[], Awaitable[str]]) -> list[web.Ro
         return {"Authorization": f"Bearer {await token()}"}
 
     async def inputs(request: web.Request) -> web.Response:
-        found = await _metadata(gateway, _path(request), await authorization())
+        found = await fetch_metadata(gateway, model_path(request), await authorization())
         pictures = picture_signature(signature_of_metadata(orjson.dumps(found))) if "parameters" in found else None
         return answer(orjson.loads(pictures.metadata()) if pictures else found)
 
@@ -49,7 +49,7 @@ def routes(gateway: Gateway, token: Callable[[], Awaitable[str]]) -> list[web.Ro
         if running >= TRIALS_MAX:
             raise Busy("too many models are being tried concurrently", why=f"the limit is {TRIALS_MAX}")
         headers = {name: request.headers[name] for name in REQUEST_HEADERS if name in request.headers}
-        target = URL(f"{_path(request)}/{'infer' if HEADER_NAME in headers else 'ask'}")
+        target = URL(f"{model_path(request)}/{'infer' if HEADER_NAME in headers else 'ask'}")
         running += 1
         try:
             headers |= await authorization()
@@ -60,7 +60,8 @@ def routes(gateway: Gateway, token: Callable[[], Awaitable[str]]) -> list[web.Ro
     return [web.get("/data/model/inputs", inputs), web.post("/data/model/ask", ask)]
 
 
-def _path(request: web.Request) -> str:
+def model_path(request: web.Request) -> str:
+    """Return the gateway's path of the model and version in the query."""
     name, version = request.query.get("name", ""), request.query.get("version", "")
     if not name:
         raise UsageError("name: expected a model")
@@ -68,7 +69,8 @@ def _path(request: web.Request) -> str:
     return f"{path}/versions/{quote(version, safe='')}" if version else path
 
 
-async def _metadata(gateway: Gateway, path: str, headers: dict[str, str]) -> Json:
+async def fetch_metadata(gateway: Gateway, path: str, headers: dict[str, str]) -> Json:
+    """Return what the model says of itself. A model that is loaded on request is loaded for that."""
     try:
         async with await gateway.open_session() as session, session.get(path, headers=headers) as response:
             found: Json = orjson.loads(await response.read())

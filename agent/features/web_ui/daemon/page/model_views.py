@@ -1,26 +1,21 @@
 """Models for the web UI (implements ``agent.features.web_ui.daemon.page.models``)."""
 
-import base64
-import secrets
 from collections import Counter
-from dataclasses import replace
 from itertools import islice
 from math import inf
 from operator import itemgetter
-from typing import TYPE_CHECKING, Literal
 
 from agent.daemon.api.site_listing import LISTED_MAX, by_attention, in_short, shortened
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
 from agent.daemon.models.loading import AdminModels
 from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES
 from agent.daemon.models.rollout_status import AdminRollouts
-from agent.daemon.storage.catalog_listing import AdminCatalog
 from agent.drivers.system.clock import monotonic_s
 from agent.features.web_ui.logic.model_answers import (
-    DeploymentDraft,
     FleetRequests,
     ModelDetails,
     ModelOverview,
+    Placement,
     RequestTotals,
     RolloutBrief,
     ShownRollout,
@@ -30,20 +25,15 @@ from agent.features.web_ui.logic.model_answers import (
     VersionLine,
 )
 from agent.foundation.countries import folded
-from agent.foundation.errors import NotFound, UsageError
-from agent.logic.catalog.rollout import at_once, with_waiver
+from agent.foundation.errors import NotFound
 from agent.logic.identity.claims import Claims
 from agent.logic.membership.member import Member
 from agent.logic.site.gateway_view import known_models
 from agent.logic.site.models.lifecycle import ModelState
 from agent.logic.site.site import Site
 from agent.wire.answers.rollouts import ModelRollout
-from agent.wire.catalog_documents import ATTEMPT_BITS, Deployment, Key
-from agent.wire.documents.kinds import BODIES
+from agent.wire.catalog_documents import Deployment, Key
 from agent.wire.gateway_control_messages import model_key
-
-if TYPE_CHECKING:
-    from agent.features.web_ui.daemon.page.models import Change
 
 VERSIONS_SHOWN_MAX = 2000
 """With 200 sites, half a megabyte. Who has more finds them by name."""
@@ -64,14 +54,13 @@ class PageModels:
         site: Site,
         models: AdminModels,
         rollouts: AdminRollouts,
-        catalog: AdminCatalog,
         requests: ClusterModelRequests,
         started_at: float = -inf,
     ) -> None:
         """``started_at``: when this site started, in monotonic seconds."""
         self._started_at = started_at
         self._site, self._models, self._rollouts = site, models, rollouts
-        self._catalog, self._requests = catalog, requests
+        self._requests = requests
         self._overviews: dict[str, tuple[float, ModelOverview]] = {}
 
     # --- where they are served -------------------------------------------------------------------
@@ -222,48 +211,29 @@ class PageModels:
             window_s=self._measure_window(),
             sample_s=SAMPLE_S,
             versions=rows,
+            placement=self._placement(name),
             rollout=ShownRollout.merge(rollouts[0]) if rollouts else None,
             unanswered=by_site.list_unanswered(),
         )
 
-    # --- rollouts --------------------------------------------------------------------------------
-    async def draft(self, name: str, change: "Change") -> DeploymentDraft:
-        """See ``ModelViews.draft``."""
+    def _placement(self, name: str) -> Placement | None:
         entry = self._site.catalog.get(Key("deployment", name))
-        present = None if entry is None else entry.body
-        if not isinstance(present, Deployment):
-            raise NotFound(f"no deployment says which version of {name!r:.80} is served")
-        if change == "back":
-            wanted = await self._former(present)
-        elif change == "unmeasured":
-            wanted = self._waive(present)
-        else:
-            wanted = _changed(present, change)
-        if wanted == present:
-            raise UsageError(f"the rollout of {name} is in that state already")
-        return DeploymentDraft(
-            bodies=[base64.b64encode(BODIES.pack(wanted)).decode()], version=wanted.version, former=present.version
-        )
-
-    def _waive(self, present: Deployment) -> Deployment:
-        if not (rows := self._rollouts.rollouts(present.model)):
-            raise NotFound(f"{present.model} has no rollout")
-        return with_waiver(present, rows[0].version, rows[0].previous)
-
-    async def _former(self, present: Deployment) -> Deployment:
-        """The deployment before, as ``atoll rollback`` finds it."""
-        rows = await self._catalog.history(Key("deployment", present.model))
-        versions = self._site.versions.all_versions()
-        for row in rows[1:]:
-            found = BODIES.unpack(base64.b64decode(row.body))
-            if not isinstance(found, Deployment) or found.version == present.version:
-                continue
-            version = versions.get((found.model, found.version))
-            if found.is_active and version is not None and not version.is_retired:
-                return at_once(found)
-        raise NotFound(
-            f"this site knows no version of {present.model} before {present.version}",
-            mend="look with `atoll history` at another site, or push the former version again",
+        if entry is None or not isinstance(body := entry.body, Deployment):
+            return None
+        return Placement(
+            is_active=body.is_active,
+            version=body.version,
+            sites=body.sites,
+            tiers=body.tiers,
+            regions=body.regions,
+            jurisdictions=body.jurisdictions,
+            replicas=0 if body.replicas_max else body.replicas,
+            replicas_min=body.replicas_min,
+            replicas_max=body.replicas_max,
+            idle_s=body.idle_s,
+            accelerator=body.accelerator,
+            memory_bytes_min=body.memory_bytes_min,
+            power_free_w_min=body.power_free_w_min,
         )
 
 
@@ -282,15 +252,6 @@ def _in_short(rollout: ModelRollout) -> RolloutBrief:
         brief.is_held = True
     brief.waves = in_short(rollout.waves)
     return brief
-
-
-def _changed(present: Deployment, change: Literal["pause", "resume", "again"]) -> Deployment:
-    terms = present.rollout
-    if terms is None or not terms.previous:
-        raise NotFound(f"{present.model} has no rollout")
-    attempt = secrets.randbits(ATTEMPT_BITS) if change == "again" else terms.attempt
-    changed = replace(terms, is_paused=change == "pause", attempt=attempt)
-    return replace(present, rollout=changed)
 
 
 def _letter(item: ModelState) -> int:

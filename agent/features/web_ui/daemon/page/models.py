@@ -1,25 +1,20 @@
-"""What the web UI shows of models, and the changes of rollouts that it drafts.
+"""What the web UI shows of models.
 
 ======  =======================  ===============================================================
 GET     /data/models             ``ModelViews.models``; ``?find=TEXT``: only names that contain it
 GET     /data/models/requests    ``ModelViews.requests``
 GET     /data/model              ``?name=M``: ``ModelViews.model``; ``&find=TEXT``: only sites whose names contain it
-POST    /data/rollout/{change}   ``{"model": name}`` -> ``ModelViews.draft``; nothing has changed yet
 ======  =======================  ===============================================================
 """
 
-from typing import Literal, Protocol, TypeAlias, cast, get_args
+from typing import Protocol
 
 from aiohttp import web
 
 from agent.daemon.api.data_provenance import itemized
-from agent.daemon.api.json_bodies import answer, read_object
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
-from agent.features.web_ui.logic.model_answers import DeploymentDraft, FleetRequests, ModelDetails, ModelOverview
-from agent.foundation.errors import NotFound
-
-Change: TypeAlias = Literal["pause", "resume", "again", "unmeasured", "back"]
-"""Start no further site; go on; try a failed version again from the first wave; serve the version before."""
+from agent.features.web_ui.logic.model_answers import FleetRequests, ModelDetails, ModelOverview
 
 
 class ModelViews(Protocol):
@@ -41,15 +36,6 @@ class ModelViews(Protocol):
         """
         ...
 
-    async def draft(self, name: str, change: Change) -> DeploymentDraft:
-        """The changed deployment for an admin to sign.
-
-        Raises:
-            NotFound: there is no rollout, or no version before.
-            UsageError: the change would do nothing.
-        """
-        ...
-
 
 def routes(views: ModelViews) -> list[web.RouteDef]:
     """Routes of this module."""
@@ -63,16 +49,8 @@ def routes(views: ModelViews) -> list[web.RouteDef]:
     async def model(request: web.Request) -> web.Response:
         return answer(await views.model(request.query.get("name", ""), request.query.get("find", "")))
 
-    async def draft(request: web.Request) -> web.Response:
-        change = request.match_info["change"]
-        if change not in get_args(Change):
-            raise NotFound(f"there is no change {change[:80]!r} of a rollout")
-        name = (await read_object(request, ("model",))).get("model", "")
-        return answer(await views.draft(str(name), cast("Change", change)))
-
     return [
         PageRoute("viewer", web.get("/data/models", itemized(models))),
         PageRoute("viewer", web.get("/data/models/requests", itemized(requests))),
         PageRoute("viewer", web.get("/data/model", itemized(model))),
-        web.post("/data/rollout/{change}", draft),
     ]

@@ -8,19 +8,25 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.jobs.feature import JobsFeature
 from agent.daemon.models.feature import ModelsFeature
 from agent.daemon.models.rollout_status import AdminRollouts
-from agent.daemon.storage.catalog_listing import AdminCatalog
 from agent.wire.questions import LIVE_REQUESTS, NOTHING
 
 
 def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: ModelsFeature) -> list[web.RouteDef]:
     """Return them. Called in a thread, as loading the modules takes a moment."""
     from agent.daemon.models.gateway_proxy import Gateway  # noqa: PLC0415
-    from agent.features.web_ui.daemon.page import commands, flows, history, model_playground, models, training  # noqa: PLC0415
+    from agent.features.web_ui.daemon.page import (  # noqa: PLC0415
+        commands,
+        flows,
+        history,
+        model_examples,
+        model_playground,
+        models,
+        training,
+    )
     from agent.features.web_ui.daemon.page.model_views import PageModels  # noqa: PLC0415
     from agent.features.web_ui.daemon.page.traffic import PageTraffic  # noqa: PLC0415
 
     site, applications = core.site, serving.applications
-    catalog = AdminCatalog(site.catalog, core.store, site.trust.admin_names)
     gateway = Gateway.listening_at(serving.http, applications.certificate)
 
     def list_sites() -> set[str]:
@@ -44,9 +50,10 @@ def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: Mod
         *curves.routes(),
         *traffic.routes(),
         *models.routes(
-            PageModels(site, serving.admin, AdminRollouts(site), catalog, serving.requests, core.lifecycle.started_at)
+            PageModels(site, serving.admin, AdminRollouts(site), serving.requests, core.lifecycle.started_at)
         ),
         *model_playground.routes(gateway, applications.for_page),
+        *model_examples.routes(gateway, applications.for_page, lambda: applications.listen),
         *training.routes(jobs.jobs.job, site.catalog, jobs.results),
         *flows.routes(audit.egress, site.identity.claims.cluster, site.identity.claims.name),
     ]

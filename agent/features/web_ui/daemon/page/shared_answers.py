@@ -3,6 +3,8 @@
 A path that somebody has asked for lately is computed again every second while a browser listens. If its answer differs,
 every browser gets an event with the path as its name, and asks again if it shows it. So the cost does not grow with the
 number of viewers, and ``LoopShare`` limits what remains.
+
+A read with the header ``Atoll-Once`` starts no such watch. Nobody would use its events, and it may ask other sites.
 """
 
 import asyncio
@@ -41,7 +43,8 @@ class _Read:
 
     request: web.Request
     handler: Handler
-    asked_at: float
+    asked_at: float = float("-inf")
+    """By a browser that follows it."""
     computed_at: float = float("-inf")
     status: int = 200
     headers: Mapping[str, str] = field(default_factory=dict)
@@ -75,11 +78,12 @@ class SharedAnswers:
         now = _now()
         read = self._reads.get(request.path_qs)
         if read is None:
-            read = self._reads[request.path_qs] = _Read(request, handler, now)
+            read = self._reads[request.path_qs] = _Read(request, handler)
             if len(self._reads) > READS_MAX:
                 self._reads.popitem(last=False)
         self._reads.move_to_end(request.path_qs)
-        read.asked_at = now
+        if "Atoll-Once" not in request.headers:
+            read.asked_at = now
         if now - read.computed_at >= FRESH_S:
             response = await self._compute(request.path_qs, read)
             if not isinstance(response, web.Response):  # a download: it belongs to one browser

@@ -3,47 +3,70 @@
 import { element, explanation, setText } from "./elements.js";
 
 const OUTPUT_CHARS_MAX = 100_000;
+const COPIED_MS = 3_000;
 export const TIERS = ["edge", "regional", "core"];
 
 /** A button that opens the dialog of `describe()`. `label` tells it from the same button of other rows. */
 export const actionButton = (title, describe, label = title, look = null) =>
   element("button", { type: "button", class: look, "data-action": label, "aria-label": label, onclick: () => openAction(describe()) }, title);
 
-/** A secret or a command, with a button that copies it. */
-export function copyable(text) {
-  const copy = () => navigator.clipboard.writeText(text).then(() => setText(button, "Copied"), () => setText(button, "Select it to copy it"));
-  const button = element("button", { type: "button", onclick: copy }, "Copy");
-  return element("div", { class: "stack" }, element("pre", { class: "token", tabindex: "0" }, text), element("div", {}, button));
+/** A button that copies `read()`. `label` tells it from others on the page. */
+export function copyButton(read, label = "Copy") {
+  async function copy() {
+    try {
+      await navigator.clipboard.writeText(read());
+      setText(button, "Copied");
+      setTimeout(() => setText(button, "Copy"), COPIED_MS);
+    } catch {
+      setText(button, "Select it to copy it"); // without TLS, a page of another machine has no clipboard
+    }
+  }
+  const button = element("button", { type: "button", "aria-label": label, "aria-live": "polite", onclick: copy }, "Copy");
+  return button;
 }
 
+/** A secret or a command, with a button that copies it. */
+export const copyable = (text, label) =>
+  element("div", { class: "copyable" }, element("pre", { class: "token", tabindex: "0" }, text), copyButton(() => text, label));
+
 /** A checkbox if `value` is a boolean, a select if there are `options`, else text. `mustBe`: what has to be typed. */
-function field({ name, title, value = "", options, hint, isOptional, mustBe }) {
+function field({ name, title, value = "", options, hint, placeholder, inputmode, isOptional, mustBe }) {
   const help = hint && element("span", { class: "hint" }, hint);
   if (typeof value === "boolean") return element("label", { class: "check" }, element("input", { type: "checkbox", name, checked: value }), title, help);
   const control = options
     ? element("select", { name }, options.map((one) => element("option", { selected: one === value }, one)))
-    : element("input", { type: "text", name, value, required: !isOptional, autocomplete: "off", autocapitalize: "none", spellcheck: "false" });
+    : element("input", { type: "text", name, value, placeholder, inputmode, required: !isOptional, autocomplete: "off", autocapitalize: "none", spellcheck: "false" });
   if (mustBe) control.addEventListener("input", () => control.setCustomValidity(control.value.trim() === mustBe ? "" : `Type ${mustBe}`));
   return element("label", {}, title, control, help);
 }
 
+/** Fields side by side, for `fields` of an action. */
+export const fieldGrid = (fields) => element("div", { class: "field-grid" }, fields.map(field));
+
+/** The same for fields that few people need, folded away unless `isOpen`. */
+export const moreFields = (title, fields, isOpen) => element("details", { open: isOpen }, element("summary", {}, title), fieldGrid(fields));
+
 /**
  * Opens the dialog. `run(values, progress)` does the work, and may return text or elements to show at its end. `progress`
  * has print(text), note(text), warn(texts), which resolves once the person goes on, and a signal that closing aborts.
- * Without `run`, the dialog only shows `consequence` and `more`.
+ * Without `run`, the dialog only shows `consequence` and `more`. `equals(values)` returns the commands that do the same.
  * @param {Record<string, any>} action
  */
-export function openAction({ title, consequence, more, answer, isDangerous, fields = [], run }) {
+export function openAction({ title, consequence, more, answer, isDangerous, fields = [], run, equals, onClose }) {
   const closing = new AbortController();
-  const inputs = element("fieldset", { class: "stack" }, fields.map(field));
+  const inputs = element("fieldset", { class: "stack" }, fields.map((one) => (one instanceof Node ? one : field(one))));
+  const readValues = () => Object.fromEntries([...inputs.elements].map((one) => [one.name, one.type === "checkbox" ? one.checked : one.value.trim()]));
+  const commands = element("pre", {}, equals?.(readValues()));
+  const same = element("div", { class: "equals" }, element("p", { class: "hint" }, "In a terminal"), element("div", { class: "copyable" }, commands, copyButton(() => commands.textContent, "Copy the command")));
+  if (equals) inputs.addEventListener("input", () => setText(commands, equals(readValues())));
   const output = element("pre", { class: "output", role: "log", tabindex: "0" });
   const warnings = element("div", { class: "message warning", role: "alert" });
   const status = element("div", { class: "stack", role: "status" });
   const problem = element("p", { class: "problem", role: "alert" });
   const submit = element("button", { type: "submit", class: isDangerous ? "danger" : "primary" });
   const close = element("button", { type: "button", class: "close", onclick: () => dialog.close() });
-  const form = element("form", { class: "stack" }, element("h2", {}, title), element("p", {}, consequence), more, inputs, output, warnings, status, problem, element("div", { class: "answers" }, close, submit));
-  const dialog = element("dialog", { class: "action", "aria-label": title, onclose: () => (closing.abort(), dialog.remove()) }, form);
+  const form = element("form", { class: "stack" }, element("h2", {}, title), element("p", {}, consequence), more, inputs, equals && same, output, warnings, status, problem, element("div", { class: "answers" }, close, submit));
+  const dialog = element("dialog", { class: "action", "aria-label": title, onclose: () => (closing.abort(), onClose?.(), dialog.remove()) }, form);
   let goOn = null;
 
   function enter(state) {
@@ -70,13 +93,14 @@ export function openAction({ title, consequence, more, answer, isDangerous, fiel
   }
 
   async function begin() {
-    const values = Object.fromEntries([...inputs.elements].map((one) => [one.name, one.type === "checkbox" ? one.checked : one.value.trim()]));
+    const values = readValues();
     for (const one of [output, problem]) setText(one, "");
     enter("running");
     try {
       const result = await run(values, { print, note: print, warn, signal: closing.signal });
       enter("done");
       status.append(...[result ?? []].flat());
+      status.querySelector(".copyable button")?.focus(); // a second Enter must not close what is shown only once
     } catch (error) {
       enter("failed");
       setText(problem, explanation(error));
@@ -87,4 +111,5 @@ export function openAction({ title, consequence, more, answer, isDangerous, fiel
   enter(run ? "form" : "done");
   document.body.append(dialog);
   dialog.showModal();
+  if (equals && !fields.length) close.focus(); // the first control would be the one that copies the command
 }

@@ -24,11 +24,12 @@ const silent = () => new SiteError(0, { what: "The site does not respond", why: 
 /** A proxy may show the page under a sub-path. */
 const relative = (path) => path.replace(/^\//, "");
 
-function send(method, path, body, timeoutMs = ANSWER_MS, sending = new AbortController()) {
+/** The site repeats a read every second for a while if it `isFollowed`, to tell when its answer changes. */
+function send(method, path, body, timeoutMs = ANSWER_MS, sending = new AbortController(), isFollowed = false) {
   setTimeout(() => sending.abort(), timeoutMs);
   return fetch(relative(path), {
     method,
-    headers: body === undefined ? {} : { "Content-Type": "application/json" },
+    headers: { ...(body !== undefined && { "Content-Type": "application/json" }), ...(method === "GET" && !isFollowed && { "Atoll-Once": "1" }) },
     body: body === undefined ? undefined : JSON.stringify(body),
     signal: sending.signal,
     redirect: "manual", // the site never redirects; a proxy does, to its sign-in
@@ -165,7 +166,7 @@ export function connect({ told, signedOut }) {
     const number = (entry.asked += 1);
     const read = new AbortController();
     reads.add(read);
-    const [answer, error] = await send("GET", path, undefined, ANSWER_MS, read).then(answerOf).then((one) => [one, null], (one) => [null, one]);
+    const [answer, error] = await send("GET", path, undefined, ANSWER_MS, read, true).then(answerOf).then((one) => [one, null], (one) => [null, one]);
     reads.delete(read);
     if (number < entry.shown || followed.get(path) !== entry) return; // a later request was faster, or nobody looks
     if (error?.status === 401) {

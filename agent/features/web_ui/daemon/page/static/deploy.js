@@ -19,7 +19,7 @@ const RESET_OPTIONS = "Drop the options of the deployed version";
 let mine = null; // the deployment that this tab has begun: only that is signed without a further click
 
 /** @param {Site} site */
-export function deployment(place, site) {
+export function deployment(place, site, model) {
   const text = (id, more) => element("input", { type: "text", id, autocomplete: "off", ...more });
   const field = (control, title, hint) => element("div", { class: "field" }, element("label", { for: control.id }, title), control, hint && element("p", { class: "hint" }, hint));
   const inputs = {
@@ -32,7 +32,7 @@ export function deployment(place, site) {
     folder: field(inputs.folder, "Directory", "A model's directory from Hugging Face or MLflow. The site converts it."),
     hub: field(inputs.hub, "Name at Hugging Face", `${site.name} downloads it from huggingface.co, and converts it.`),
   };
-  const name = text("deploy-name", { required: true });
+  const name = text("deploy-name", { required: true, value: model });
   const version = text("deploy-version", { placeholder: "the next number" });
   const residency = text("deploy-residency", { placeholder: "as before, or anywhere" });
   const tableFiles = Object.fromEntries(["rows", "answers"].map((key) => [key, element("input", { type: "file", id: `deploy-${key}` })]));

@@ -1,63 +1,81 @@
-// How much is left of the rates and quotas of applications.
+// The rates and quotas of applications, and how much of each is used.
 
-import { badge, element, explanation, instant, number, setText, someNames, table } from "./elements.js";
-
-/** @typedef {Api.LimitBalance & {application: string, name: string}} Row */
+import { request } from "./connection.js";
+import { badge, element, explanation, instant, number, someNames, withQuery } from "./elements.js";
+import { shareBar } from "./plots.js";
 
 const WARNING_PART = 0.8; // as for the alert
+const REFRESH_MS = 10_000; // each read asks other sites, also over metered links
 
-/** @param {Api.LimitBalance} balance */
-function showLeft({ limit, used, remaining }) {
-  if (!remaining) return badge("bad", "0");
-  return used >= WARNING_PART * limit ? badge("warning", number(remaining)) : number(remaining);
+/** The keys of an entry, with their titles. */
+export const REQUEST_LIMITS = { requests_per_day: "Requests per day", requests_per_month: "Requests per month", requests_per_minute: "Requests per minute", requests_at_once: "Concurrent requests" };
+export const TOKEN_LIMITS = { tokens_per_day: "Model tokens per day", tokens_per_month: "Model tokens per month", tokens_per_minute: "Model tokens per minute" };
+const TITLES = { ...REQUEST_LIMITS, ...TOKEN_LIMITS };
+
+/** @typedef {{title: string, size: number, balance?: Api.LimitBalance}} Limit */
+
+/**
+ * The limits in an application's entry, each with its balance if that is known.
+ * @param {Api.ApplicationRow} application
+ * @param {Api.LimitedApplication[]} limited
+ * @returns {Limit[]}
+ */
+export function listLimits({ name, entry }, limited) {
+  const balances = limited.find((one) => one.application === name)?.limits ?? {};
+  const set = Object.entries(TITLES).filter(([key]) => entry?.[key]);
+  return set.map(([key, title]) => ({ title, size: Number(entry[key]), balance: balances[key]?.limit === entry[key] ? balances[key] : undefined }));
+}
+
+/** @param {Limit} limit */
+export const usedPart = ({ size, balance }) => (balance ? 1 - balance.remaining / size : -1);
+
+/**
+ * A bar with its figures. `isShort` leaves out what is held and when it is renewed.
+ * @param {Limit} limit
+ */
+export function meter(limit, isShort = false) {
+  const { title, size, balance } = limit;
+  const part = usedPart(limit);
+  const kind = part >= 1 ? "bad" : part >= WARNING_PART ? "warning" : "";
+  const figures = balance ? `${number(balance.used)} of ${number(size)}` : `unknown, of ${number(size)}`;
+  const more = balance && [`${number(balance.remaining)} left`, balance.held && `${number(balance.held)} held by running requests`, balance.resets_at && `starts anew on ${instant(balance.resets_at)}`];
+  return element(
+    "div",
+    { class: `meter ${kind}` },
+    element("span", {}, title),
+    kind ? badge(kind, kind === "bad" ? `${figures}, used up` : figures) : element("span", {}, figures),
+    shareBar(part),
+    !isShort && more && element("span", { class: "why" }, more.filter(Boolean).join(", ")),
+  );
 }
 
 /**
  * One sentence for each reason, because a silent site concerns many applications alike.
  * @param {Api.LimitedApplication[]} applications
  */
-function problemsText(applications) {
+export function problemsText(applications) {
   const problems = new Set(applications.map((row) => row.problem).filter(Boolean));
   const listNames = (problem) => applications.filter((row) => row.problem === problem).map((row) => row.application);
   return [...problems].map((problem) => `${someNames(listNames(problem))}: ${problem}.`).join(" ");
 }
 
-/** @param {Site} site */
-export function mount(root, site) {
-  /** @type {(title: string, key: NumberKey<Api.LimitBalance>) => Column<Row>} */
-  const figure = (title, key) => ({ title, numeric: true, value: (row) => row[key], show: (row) => number(row[key]) });
-  /** @type {Table<Row>} */
-  const list = table({
-    caption: "Limits of applications",
-    key: (row) => `${row.application} ${row.name}`,
-    columns: [
-      { title: "Application", value: (row) => row.application },
-      { title: "Limit", value: (row) => row.name.replaceAll("_", " ") },
-      figure("Size", "limit"),
-      figure("Used", "used"),
-      figure("Held by running requests", "held"),
-      { ...figure("Left", "remaining"), show: showLeft },
-      { title: "Renewed", value: (row) => row.resets_at, show: (row) => (row.resets_at ? instant(row.resets_at) : "–") },
-    ],
-  });
-  const refresh = element("button", { class: "quiet", onclick: load }, "Refresh");
-  const summary = element("p", { class: "hint", role: "status" });
-  const problem = element("p", { class: "problem", role: "alert" });
-  const panel = element("section", { class: "panel long" }, list.element);
-  root.append(element("div", { class: "stack" }, element("div", { class: "bar" }, refresh), summary, problem, panel));
-
-  async function load() {
+/**
+ * Reads the balances of one application, or of all, whenever `refresh()` is called and at intervals after that.
+ * @param {(limited: Api.LimitedApplication[], problem: string) => void} show
+ */
+export function watchLimits(application, show) {
+  let [timer, asked] = [0, 0];
+  async function refresh() {
+    const mine = ++asked;
+    clearTimeout(timer);
+    timer = setTimeout(refresh, REFRESH_MS);
+    if (document.hidden) return;
     try {
-      const { applications } = await site.get("/1/limits");
-      list.update(applications.flatMap(({ application, limits }) => Object.entries(limits).map(([name, figures]) => ({ application, name, ...figures }))));
-      panel.hidden = !applications.length;
-      setText(summary, applications.length ? "" : "No application has limits. Set them with atoll apply.");
-      setText(problem, problemsText(applications));
+      const { applications } = await request("GET", withQuery("/1/limits", { application }));
+      if (mine === asked) show(applications, problemsText(applications));
     } catch (error) {
-      setText(problem, explanation(error));
+      if (mine === asked) show([], error.status === 404 ? "" : explanation(error)); // 404: it has no limits
     }
   }
-
-  load();
-  return () => {};
+  return { refresh, stop: () => (clearTimeout(timer), ++asked) };
 }

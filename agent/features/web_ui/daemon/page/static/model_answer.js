@@ -25,7 +25,7 @@ export function problemOf(text, status) {
 /** Fills `place` with the answer; `tell(more)` is called as soon as there is something. */
 export async function showAnswer(place, response, metadata, tell) {
   const type = (response.headers.get("Content-Type") ?? "").split(";")[0];
-  if (type === "text/event-stream") return stream(place, response, tell);
+  if (type === "text/event-stream") return stream(place, response, metadata, tell);
   if (type.startsWith("text/") || type === "application/json") {
     const text = await response.text();
     tell();
@@ -42,7 +42,7 @@ export async function showAnswer(place, response, metadata, tell) {
 }
 
 /** Server-sent events: pieces of a text, or one answer each. */
-async function stream(place, response, tell) {
+async function stream(place, response, metadata, tell) {
   const thoughts = element("p", { class: "text hint" });
   const text = element("p", { class: "text" });
   place.append(thoughts, text);
@@ -60,10 +60,12 @@ async function stream(place, response, tell) {
       const piece = parsed(data);
       const written = textOf(piece);
       thoughts.append(thoughtsOf(piece));
-      if (written !== null) text.append(written);
+      const whole = written === "" && parsed(piece.written);
+      if (whole && !whole.choices) place.append(...shown(whole, metadata)); // a server's embeddings or ranks
+      else if (written !== null) text.append(written);
       else if (piece !== null) text.append(`${typeof piece === "string" ? piece : JSON.stringify(piece)}\n`);
       const tokens = piece?.usage?.completion_tokens;
-      tell(tokens ? `${tokens} tokens` : "");
+      tell([tokens && `${tokens} tokens`, piece?.finish_reason === "length" && "cut off at this form's limit"].filter(Boolean).join(", "));
     }
   }
 }

@@ -3,14 +3,18 @@
 import { element, explanation, number, setText } from "./elements.js";
 import { scaled, tensorOf, PIXELS, imageShape } from "./image_tensor.js";
 import { parsed, problemOf, showAnswer } from "./model_answer.js";
+import { languageForm } from "./model_chat.js";
 
 const DEFAULT = "Default version";
 const CLASSES_SHOWN_MAX = 12; // about two lines below a field
 const ACCEPT = { image: "image/*", audio: "audio/wav,.wav", file: "" };
 
-/** @param {Site} site */
-export function trial(site, name) {
-  const version = element("select", { "aria-label": "Version" }, element("option", { value: "" }, DEFAULT));
+/**
+ * `onDescribed()` is called whenever the default version has told its inputs.
+ * @param {Site} site
+ */
+export function trial(site, name, onDescribed) {
+  const version = element("select", { "aria-label": "Version", hidden: true }, element("option", { value: "" }, DEFAULT));
   const fields = element("div", { class: "fields" }, element("p", { class: "hint" }, "Loading the model's inputs …"));
   const label = element("input", { type: "text", id: "trial-label", placeholder: "anywhere", size: 12 });
   const send = element("button", { type: "submit", class: "primary", disabled: true }, "Ask");
@@ -29,8 +33,10 @@ export function trial(site, name) {
     answer,
   );
   let read = null; // returns {body, headers} of the request
+  let beginTurn = null; // of a chat: returns {place, end()} for the next answer
   let metadata = null;
   let known = "";
+  let defaultVersion = "";
   let asking = null;
   let described = null; // the version whose form is shown
 
@@ -44,9 +50,10 @@ export function trial(site, name) {
       metadata = found;
       const made = formFor(metadata);
       fields.replaceChildren(...made.parts);
-      read = made.read;
+      ({ read, beginTurn } = made);
       bar.hidden = false;
       send.disabled = Boolean(asking);
+      if (!mine) onDescribed();
     } catch (error) {
       if (described !== mine) return;
       described = null;
@@ -77,8 +84,10 @@ export function trial(site, name) {
       const ms = performance.now() - began;
       return ms < 1000 ? number(ms, "ms") : number(ms / 1000, "s");
     };
+    let turn = null;
     try {
       const { body, headers } = await read();
+      turn = beginTurn?.();
       const place = label.value.trim();
       const response = await fetch(`data/model/ask?${query()}`, {
         method: "POST",
@@ -90,12 +99,13 @@ export function trial(site, name) {
       const by = response.headers.get("Atoll-Served-By");
       const who = () => `Served ${by ? `by ${by} ` : ""}in ${took()}`;
       if (!response.ok) throw problemOf(await response.text(), response.status);
-      await showAnswer(answer, response, metadata, (more) => setText(told, [who(), more].filter(Boolean).join(", ")));
+      await showAnswer(turn?.place ?? answer, response, metadata, (more) => setText(told, [who(), more].filter(Boolean).join(", ")));
     } catch (error) {
       const why = error.name === "AbortError" ? `Stopped after ${took()}` : error instanceof TypeError ? "The site does not respond. Try again later" : explanation(error);
       setText(told, "");
       answer.prepend(element("p", { class: "problem" }, why));
     }
+    turn?.end();
     asking = null;
     answer.removeAttribute("aria-busy");
     send.disabled = !read;
@@ -116,24 +126,32 @@ export function trial(site, name) {
         const options = serving.map((one) => element("option", { value: one.version }, `Version ${one.version}`));
         version.replaceChildren(element("option", { value: "" }, DEFAULT), ...options);
         version.value = serving.some((one) => one.version === chosen) ? chosen : "";
+        version.hidden = serving.length < 2;
         known = now;
       }
+      // Another version may take other inputs.
+      const usual = serving.find((one) => one.deployed)?.version;
+      if (usual && defaultVersion && usual !== defaultVersion && described === "") described = null;
+      defaultVersion = usual ?? defaultVersion;
       // A site that restarts serves nothing for a moment: what was entered stays.
       const loadsOnRequest = rows.some((row) => row.follows_demand);
       setText(missing, serving.length || loadsOnRequest ? "" : "No site serves it now.");
       if (!serving.length && loadsOnRequest) {
         if (described === null && !wake.isConnected) fields.replaceChildren(...fields.querySelectorAll(".problem"), wake);
-      } else if (!serving.length) send.disabled = true;
-      else if (described !== version.value) describe();
+      } else if (!serving.length) {
+        send.disabled = true;
+        if (!metadata) fields.replaceChildren(element("p", { class: "hint" }, "No site serves it now."));
+      } else if (described !== version.value) describe();
       else send.disabled = !read || Boolean(asking);
     },
   };
 }
 
 // --- the form ----------------------------------------------------------------------------------
+/** @returns {{parts: any[], read: Function, beginTurn?: Function}} */
 export function formFor(metadata) {
   const notes = metadata.parameters ?? {};
-  if (metadata.platform === "language") return conversation(parsed(notes.tasks)?.[0] ?? "generate");
+  if (metadata.platform === "language") return languageForm(parsed(notes.tasks)?.[0] ?? "generate", "upstream" in notes);
   const note = parsed(notes["atoll.names"]);
   const names = note?.inherited ?? note?.predict ?? note; // wrapped, so that older sites do not misread it
   if (takesCsv(names)) return tableRow(names.columns);
@@ -174,34 +192,6 @@ function tableRow(columns) {
     parts: columns.map((column, index) => field(cells[index].id, column.name, cells[index], hint(column))),
     read: async () => ({ body: line(columns.map((column) => column.name)) + line(cells.map((cell) => cell.value)), headers: { "Content-Type": "text/csv" } }),
   };
-}
-
-function conversation(task) {
-  const area = (id, title, rows, text = "") => {
-    const control = element("textarea", { id, rows, required: true }, text);
-    return [field(id, title, control), control];
-  };
-  const json = (content) => ({ body: JSON.stringify(content), headers: { "Content-Type": "application/json" } });
-  const lines = (control) => control.value.split("\n").filter((line) => line.trim());
-  if (task === "embedding") {
-    const [part, texts] = area("trial-texts", "Texts, one per line", 4);
-    return { parts: [part], read: async () => json({ task, input: lines(texts) }) };
-  }
-  if (task === "rerank") {
-    const [first, question] = area("trial-query", "Query", 1);
-    const [second, documents] = area("trial-documents", "Documents, one per line", 5);
-    return { parts: [first, second], read: async () => json({ task, query: question.value, documents: lines(documents) }) };
-  }
-  const [part, question] = area("trial-question", "Question", 3);
-  part.append(element("p", { class: "hint" }, "Enter sends, Shift+Enter starts a new line."));
-  question.addEventListener("keydown", (event) => {
-    if (event.key === "Enter" && !event.shiftKey) {
-      event.preventDefault();
-      question.form.requestSubmit();
-    }
-  });
-  const read = async () => json({ messages: [{ role: "user", content: question.value }], temperature: 0.2, max_tokens: 500, stream: true });
-  return { parts: [part], read };
 }
 
 function input(spec, kind, isOptional, index) {

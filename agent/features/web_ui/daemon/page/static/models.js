@@ -1,8 +1,10 @@
-// Models: where each is served, how often it is asked, rollouts, and a form to try one.
+// Models: where each is served, how often it is asked, rollouts, and a page to try, call and manage one.
 
 import { deployment } from "./deploy.js";
 import { downloadsPanel } from "./downloads.js";
 import { badge, byName, bytes, choice, element, explanation, inPlace, mountItems, number, plural, searchField, setChildren, setText, table, unansweredText, withQuery } from "./elements.js";
+import { managementPanels } from "./model_actions.js";
+import { requestToCopy } from "./model_request.js";
 import { trial } from "./model_trial.js";
 import { placementPanel, shortagePanel } from "./placement.js";
 import { lineChart, sparkline } from "./plots.js";
@@ -13,14 +15,17 @@ import { legend, siteMap } from "./site_map.js";
 /** @typedef {Api.ModelOverview & {grouped: Model[], isPart: boolean}} Overview */
 /** @typedef {Api.SiteWithMetrics & {version: string, rate: number, errors: number, p99: number}} Place */
 
-const DEPLOY = "-deploy"; // no model can have this name
+const DEPLOY = "-deploy"; // no model can have this name; -deploy:NAME fills in a name
 const ROWS = 60;
 const LINES = 8;
 const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline", transformers: "transformers", library: "library for tables" };
 const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", failing: "bad", refused: "bad" };
 
 /** @param {Site} site */
-export const mount = (root, site) => mountItems(root, site, showAll, (place, _, name) => (name === DEPLOY && site.isAdmin() ? deployment(place, site) : showModel(place, site, name)));
+export const mount = (root, site) => mountItems(root, site, showAll, (place, _, name) => {
+  const [first, model = ""] = name.split(":");
+  return first === DEPLOY && site.isAdmin() ? deployment(place, site, model) : showModel(place, site, name);
+});
 
 // --- all models --------------------------------------------------------------------------------
 /** @type {Record<string, (one: Model) => any[]>} */
@@ -107,7 +112,7 @@ function showAll(place, site) {
     if (nothing.hidden) return;
     if (found) nothing.replaceChildren("No model has this name.");
     else if (models.size) nothing.replaceChildren("No model is in trouble.");
-    else nothing.replaceChildren("There are no models yet. ", element("code", {}, "atoll model push FILE --name NAME --version 1"), " publishes one.");
+    else nothing.replaceChildren("There are no models yet. ", site.isAdmin() ? "Press “Deploy a model”, or run " : "An admin publishes one with ", element("code", {}, "atoll model push FILE --name NAME"), ".");
   }
 
   const lines = new Map(); // model -> the element of its rollout
@@ -257,6 +262,7 @@ function showModel(place, site, name) {
   const places = table({
     caption: `Sites that serve ${name}`,
     key: (row) => `${row.name} ${row.version}`,
+    empty: "No site is listed for it.",
     columns: [
       { title: "Site", value: (row) => row.name },
       { title: "Version", value: (row) => row.version },
@@ -273,8 +279,11 @@ function showModel(place, site, name) {
   const plots = element("section", { class: "panel", hidden: true }, element("div", { class: "pair" }, requests.element, latency.element), some);
   const missing = element("p", { class: "hint" });
   let drawn = []; // sites and versions that have lines
-  const tried = site.isAdmin() ? trial(site, name) : null;
-  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element, missing), placement.element, plots, rollout.element, downloads.element);
+  const example = requestToCopy(site, name);
+  const calling = element("section", { class: "panel", hidden: true }, element("h3", {}, "Call it"), example.element);
+  const tried = site.isAdmin() ? trial(site, name, () => example.load().then(() => (calling.hidden = false))) : null;
+  const managing = managementPanels(site, name);
+  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element, missing), managing.versions, managing.placement, placement.element, plots, rollout.element, downloads.element);
   let isFirst = true;
   place.append(
     element("p", {}, element("a", { href: "#/models" }, "All models"), " · ", element("a", { href: `#/history//${encodeURIComponent(name)}` }, "Its history")),
@@ -282,7 +291,7 @@ function showModel(place, site, name) {
     element(
       "div",
       { class: tried && "columns trial-first" },
-      tried && element("section", { class: "panel" }, element("h3", {}, "Try it"), tried.element), // first, as the rest changes its length
+      tried && element("div", { class: "stack" }, element("section", { class: "panel" }, element("h3", {}, "Try it"), tried.element), calling), // first, as the rest changes its length
       stack,
     ),
   );
@@ -317,6 +326,7 @@ function showModel(place, site, name) {
     requests.update(busy.map((one) => series(one, "requests_by_sample", (value) => value / answer.sample_s, answer)));
     latency.update(busy.map((one) => series(one, "p99_ms_by_sample", (value) => value, answer)));
     rollout.update(answer.rollout);
+    managing.update(answer);
     tried?.versions(answer.versions);
     if (isFirst) stack.prepend(...(answer.rollout ? [rollout.element] : []), ...(busy.length ? [plots] : [])); // what begins later pushes nothing down
     isFirst = false;

@@ -1,6 +1,9 @@
 // Rollouts: how far a new version is, wave by wave, and the buttons to pause it, go on or go back.
 
+import { openAction } from "./actions.js";
+import { commandAction } from "./command_action.js";
 import { badge, duration, element, number, percent, plural, setChildren, setText, svg, table } from "./elements.js";
+import { rollback } from "./model_actions.js";
 
 /** @typedef {Api.WaveSite & {wave: number}} SiteRow */
 
@@ -206,16 +209,15 @@ function conditions(terms) {
 
 /** @param {Site} site */
 function act(site, model, change) {
-  return site.attempt(async () => {
-    const draft = await site.post(`/data/rollout/${change}`, { model });
-    if (change === "back") {
-      const question = `Serve version ${draft.version} of ${model} again?`;
-      if (!(await site.confirm(question, "Go back", `All sites switch at once from version ${draft.former}.`))) return;
-    }
-    if (change === "unmeasured" && !(await site.confirm(`Let the new version of ${model} pass unmeasured?`, "Let it pass", WAIVER))) return;
-    await site.sign({ bodies: draft.bodies });
-    site.tell({ pause: "The rollout is paused: no further site switches", resume: "The rollout continues", again: "The rollout starts again", unmeasured: "The version may pass unmeasured", back: `Version ${draft.version} serves again` }[change]);
-  });
+  if (change === "back") return openAction(rollback(site, model));
+  const [title, consequence, answer] = {
+    pause: [`Pause the rollout of ${model}?`, "No further site switches to the new version.", "Pause"],
+    resume: [`Resume the rollout of ${model}?`, "Further sites switch to the new version.", "Resume"],
+    again: [`Try the rollout of ${model} again?`, "It starts again from the first wave.", "Try again"],
+    unmeasured: [`Let the new version of ${model} pass unmeasured?`, WAIVER, "Let it pass"],
+  }[change];
+  const options = change === "pause" ? {} : { again: change === "again", unmeasured: change === "unmeasured" };
+  return openAction(commandAction(site, { title, consequence, answer, orders: () => [[change === "pause" ? "rollout pause" : "rollout resume", [model], options]] }));
 }
 
 /**

@@ -1,5 +1,6 @@
 // The usage of applications in a month, and how they meet their latency targets. The address is #/usage/APPLICATION.
 
+import { request } from "./connection.js";
 import { grouped, tiles } from "./count_charts.js";
 import { badge, choice, element, explanation, instant, number, offer, saveCsv, setChildren, setText, someNames, table, unansweredWhy, withQuery } from "./elements.js";
 import { lineChart } from "./plots.js";
@@ -123,6 +124,30 @@ export function mount(root, site) {
   site.onItem(load);
   load();
   return () => ++asked;
+}
+
+/** This month's totals of one application: `{element, load()}`. */
+export function monthSummary(application) {
+  const totals = element("div", {}, element("p", { class: "hint" }, "Asking all sites …"));
+  const problem = element("p", { class: "problem" });
+  async function load() {
+    try {
+      const report = await request("GET", withQuery("/1/usage", { application, by: "application" }));
+      const { rows } = report;
+      const figures = [
+        ["Completed requests", number(count(rows, "completed"))],
+        ["Over a limit", number(count(rows, "limited"))],
+        ["Failed or refused", number(count(rows, "failed", "refused"))],
+        ["Model tokens", marked(rows, tokens(rows))],
+      ];
+      setChildren(totals, [tiles(figures)]);
+      setText(problem, gapsText(report));
+    } catch (error) {
+      setChildren(totals, []);
+      setText(problem, explanation(error));
+    }
+  }
+  return { element: element("div", { class: "stack" }, totals, problem), load };
 }
 
 /** @param {Api.UsageReport} report */

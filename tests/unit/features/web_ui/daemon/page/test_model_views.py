@@ -1,6 +1,5 @@
 """Models for the page, at a site among others."""
 
-import base64
 from dataclasses import replace
 from typing import Any
 
@@ -9,14 +8,12 @@ import pytest
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.features.web_ui.daemon.page import model_views
 from agent.features.web_ui.daemon.page.model_views import PageModels
-from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.errors import NotFound
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.json_object import read_as
 from agent.logic.site.site_events_and_effects import BlobStored, LeaveRequested
-from agent.wire.answers.catalog import DocumentRow
 from agent.wire.answers.models import ListedVersion, RequestMetrics
-from agent.wire.catalog_documents import Body, Deployment, ModelVersion, Rollout
-from agent.wire.documents.kinds import BODIES
+from agent.wire.catalog_documents import Body, ModelVersion, Rollout
 from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
 
 
@@ -41,22 +38,11 @@ class Models:
         return [ListedVersion.read({"version": "1", "sites": places})] if name == "m" else []
 
 
-class Catalog:
-    """The history that a site has kept of a deployment."""
-
-    def __init__(self, *bodies: Body) -> None:
-        self.bodies = bodies
-
-    async def history(self, _: object) -> list[DocumentRow]:
-        return [DocumentRow.read({"body": base64.b64encode(BODIES.pack(body)).decode()}) for body in self.bodies]
-
-
-def page_of(world: World, *history: Body) -> tuple[PageModels, Figures]:
+def page_of(world: World) -> tuple[PageModels, Figures]:
     site, figures, other = world.nodes[0].site, Figures(), Any
     models: other = Models()
-    catalog: other = Catalog(*history)
     told: other = figures
-    return PageModels(site, models, AdminRollouts(site), catalog, told), figures
+    return PageModels(site, models, AdminRollouts(site), told), figures
 
 
 def two_sites(*bodies: Body) -> World:
@@ -105,43 +91,15 @@ async def test_requests_are_those_of_all_sites_together() -> None:
         await page.model("unknown")
 
 
-def drafted(found: dict[str, Any]) -> Deployment:
-    (body,) = found["bodies"]
-    unpacked = BODIES.unpack(base64.b64decode(body))
-    assert isinstance(unpacked, Deployment)
-    return unpacked
-
-
-async def test_changes_of_a_rollout_are_drafted() -> None:
-    former = replace(deployment(), rollout=Rollout("0", 3))
+async def test_a_rollout_and_the_placement_are_shown() -> None:
     present = replace(deployment("2"), rollout=Rollout("1", 7, observe_s=600.0))
     world = two_sites(model(), model("2"), present)
-    page = page_of(world, present, replace(present, rollout=None), former)[0]
+    page = page_of(world)[0]
     (rollout,) = page.models("")["rollouts"]
     assert (rollout["model"], rollout["previous"], rollout["is_paused"]) == ("m", "1", False)
     assert sum(sum(wave.values()) for wave in rollout["waves"]) == 2
-
-    paused = drafted(await page.draft("m", "pause"))
-    assert paused == replace(present, rollout=replace(present.rollout, is_paused=True))
-    with pytest.raises(UsageError, match="in that state already"):
-        await page.draft("m", "resume")
-    again = drafted(await page.draft("m", "again")).rollout
-    assert again is not None
-    assert again.attempt != 7
-    back = await page.draft("m", "back")
-    assert (back["version"], back["former"]) == ("1", "2")
-    assert drafted(back) == replace(former, rollout=Rollout())
-    with pytest.raises(NotFound):
-        await page.draft("unknown", "pause")
-
-
-async def test_there_is_no_way_back_to_a_version_that_is_gone() -> None:
-    present, retired = deployment("2"), replace(model(), is_retired=True)
-    page = page_of(two_sites(retired, model("2"), present), present, deployment())[0]
-    with pytest.raises(NotFound, match="no version of m before 2"):
-        await page.draft("m", "back")
-    with pytest.raises(NotFound, match="has no rollout"):
-        await page.draft("m", "pause")
+    placement = (await page.model("m"))["placement"]
+    assert (placement["version"], placement["sites"]) == ("2", present.sites)
 
 
 def test_a_rollout_names_a_site_that_was_stopped() -> None:

@@ -25,6 +25,7 @@ def test_values_stay_values_and_empty_ones_are_left_out() -> None:
         {"names": "shop"},
         {"options": {"admin-key": "admin.key"}},
         {"options": {"yes": True}},
+        {"command": "model deploy", "options": {"sites": "@sites.txt"}},
         {"options": {"reason": {}}},
         {"options": {"reason": "a\0"}},
         {"options": {"reason": "a" * 5000}},

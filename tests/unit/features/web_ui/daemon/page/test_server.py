@@ -13,7 +13,7 @@ from aiohttp import web
 from agent.daemon.api.data_provenance import no_data
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute, View
-from agent.features.web_ui.daemon.page import models, server, shared_answers, training
+from agent.features.web_ui.daemon.page import server, shared_answers, training
 from agent.features.web_ui.daemon.page.access import PageAuthentication
 from agent.features.web_ui.daemon.page.loop_share import LoopShare
 from agent.features.web_ui.daemon.page.server import PageServer
@@ -245,6 +245,17 @@ async def test_viewers_are_told_what_has_changed(monkeypatch: pytest.MonkeyPatch
         assert await (await browser.get("/data/state")).json() == {"state": "draining"}
 
 
+async def test_a_read_that_nobody_follows_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared_answers, "FRESH_S", 0.01)
+    site = Site()
+    async with opened(site) as (browser, access):
+        await sign_in(browser, access)
+        async with browser.http.get("/events"):
+            assert (await browser.get("/data/state", headers={"Atoll-Once": "1"})).status == 200
+            await asyncio.sleep(0.1)
+    assert site.computed == 1
+
+
 async def test_waiting_for_another_site_delays_no_other_request(monkeypatch: pytest.MonkeyPatch) -> None:
     async def ask(_: web.Request) -> web.Response:
         await asyncio.sleep(0.2)
@@ -272,24 +283,18 @@ async def test_drafts_are_made_when_somebody_asks_and_not_again(monkeypatch: pyt
     monkeypatch.setattr(shared_answers, "FRESH_S", 0.01)
     drafted: list[str] = []
 
-    async def draft(name: str, change: str) -> dict[str, str]:
-        drafted.append(f"{change} {name}")
-        return {}
-
     def found(key: Key) -> SimpleNamespace:
         drafted.append(key.name)
         return SimpleNamespace(body=JOB)
 
     site = Site()
-    site.routes += models.routes(SimpleNamespace(draft=draft))
     site.routes += training.routes(None, SimpleNamespace(get=found), None)
     async with opened(site) as (browser, access):
         await sign_in(browser, access)
         async with browser.http.get("/events"):
-            for path, body in (("/data/rollout/pause", {"model": "m"}), ("/data/job/cancel", {"job": "j-1"})):
-                assert (await browser.post(path, json=body)).status == 200
+            assert (await browser.post("/data/job/cancel", json={"job": "j-1"})).status == 200
             await asyncio.sleep(0.1)
-    assert drafted == ["pause m", "j-1"]
+    assert drafted == ["j-1"]
 
 
 async def test_failures_are_told_as_the_admin_api_tells_them() -> None:
