@@ -493,7 +493,7 @@ class AuditBlob(Struct):
     receiver: Site
     label: Jurisdictions
     bytes: Counter
-    """Size of the whole blob."""
+    """Size of the whole blob; 0 if only differences from it are sent."""
     policy: RulesDigest = b""
     relay: Name = ""
 

@@ -52,6 +52,7 @@ MODULES = (
     "tritonclient",
     "uvloop",
     "zeroconf",
+    "zstandard",
     "agents",
     "anthropic",
     "pydantic_ai",

@@ -80,10 +80,13 @@ class ChunkReuse:
 
     def offer_for(self, site: SiteId) -> bytes:
         """Return the offer for a source. It names only blobs that the source may hold."""
-        if (known := self._known) is None:
-            return encode_offer(build_offer({}))
-        allowed = {base: spans for base, spans in self._spans.items() if known.may_hold(site, base)}
-        return encode_offer(build_offer(allowed, is_metered=known.is_metered(site)))
+        known = self._known
+        allowed = {base: spans for base, spans in self._spans.items() if known and known.may_hold(site, base)}
+        return encode_offer(build_offer(allowed, is_metered=self.is_metered(site)))
+
+    def is_metered(self, site: SiteId) -> bool:
+        """Whether this site or that source pays for its traffic."""
+        return self._known is not None and self._known.is_metered(site)
 
     def _list_blobs(self) -> dict[Digest, int]:
         """Return the sizes of the complete blobs, the newest first."""

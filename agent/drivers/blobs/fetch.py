@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 
 STREAMED_BYTES_MIN: Final = 8 << 20
 """Less comes chunk by chunk: a stream costs five round trips, and may have to start a process at each site."""
+METERED_STREAMED_BYTES_MIN: Final = 1 << 20
+"""If a site pays for its traffic: only streams carry differences and compressed chunks."""
 
 MANIFEST_STAGGER_S: Final = 0.5
 """If a source has not sent the manifest after this time, the next source is asked too."""
@@ -73,7 +75,8 @@ class BlobFetch:
         """Each waits for the reader of a dropped source."""
         self._destination: Destination | None = None
         """Set when the partial file is open."""
-        self._may_stream = False
+        self._missing_bytes = 0
+        """When the transfer began."""
         self._meter = ProgressMeter()
         self._task: asyncio.Task[None] | None = None
         self._on_end: Callable[[], object] = lambda: None
@@ -121,7 +124,10 @@ class BlobFetch:
     def _reader(self, name: str) -> SourceReader:
         if name not in self._readers:
             assert self._destination is not None, "the partial file is open"
-            self._readers[name] = SourceReader(self._sources[name], self._destination, may_stream=self._may_stream)
+            source = self._sources[name]
+            is_metered = isinstance(source, StreamingSource) and self._reuse.is_metered(source.site)
+            may_stream = self._missing_bytes >= (METERED_STREAMED_BYTES_MIN if is_metered else STREAMED_BYTES_MIN)
+            self._readers[name] = SourceReader(source, self._destination, may_stream=may_stream)
         return self._readers[name]
 
     def _count_bytes(self, source: str, count: int) -> None:
@@ -153,8 +159,7 @@ class BlobFetch:
                 )
             held = await asyncio.to_thread(self._sink.open, encoded, manifest)
             await self._reuse_chunks(manifest, held)
-            missing = len(manifest.chunks) - len(held)
-            self._may_stream = missing * manifest.chunk_bytes >= STREAMED_BYTES_MIN
+            self._missing_bytes = (len(manifest.chunks) - len(held)) * manifest.chunk_bytes
             destination = Destination(
                 self._digest, manifest, self._sink, self._events.put_nowait, self._count_bytes, self._reuse.offer_for
             )

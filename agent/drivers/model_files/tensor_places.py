@@ -23,12 +23,15 @@ SAFETENSORS_HEADER_BYTES_MAX: Final = 8 << 20
 """Some 60,000 tensors."""
 GGUF_HEADER_BYTES: Final = (1 << 20, 24 << 20)
 """How much is read at the first try and at the second. The largest vocabularies take 15 MiB."""
+GGUF_ENTRIES_MAX: Final = 60_000
+"""Values and tensors together."""
 ONNX_READS_MAX: Final = 2_000_000
 """Reads of single bytes and texts in a graph, about a second. A node takes 15 and a tensor 40."""
 
 _PAGE_BYTES: Final = 4096
 _SAFETENSORS_WIDTHS: Final = {"16": 2, "32": 4, "64": 8}
 """By the end of the type's name."""
+_GGUF_COUNTS_AT: Final = (8, 16)
 _GGUF_WIDTHS: Final = {0: 4, 1: 2, 25: 2, 26: 4, 27: 8, 28: 8, 30: 2}
 """By ``ggml_type``: F32, F16, I16, I32, I64, F64, BF16."""
 _ONNX_WIDTHS: Final = {1: 4, 4: 2, 5: 2, 6: 4, 7: 8, 10: 2, 11: 8, 12: 4, 13: 8, 16: 2}
@@ -74,6 +77,8 @@ def _safetensors(file: int) -> list[TensorPlace]:
 
 
 def _gguf(file: int, size: int) -> list[TensorPlace]:
+    if sum(int.from_bytes(os.pread(file, 8, at), "little") for at in _GGUF_COUNTS_AT) > GGUF_ENTRIES_MAX:
+        return []
     for length in GGUF_HEADER_BYTES:
         try:
             table = gguf_table.read_table(os.pread(file, min(length, size), 0))

@@ -22,7 +22,7 @@ class SentFiles:
 
     def count_bytes(self, entry: Decision, row: Hashable) -> int:
         """Return the bytes that the entry adds to ``row``: none if it repeats a file for the same receiver."""
-        if entry.kind != "blob":
+        if entry.kind != "blob" or not entry.bytes:  # the base of a difference, which may still be sent itself
             return entry.bytes
         key = (row, entry.receiver, entry.subject)
         if key in self._counted:

@@ -9,7 +9,7 @@ from agent.drivers.blobs import chunk_reuse
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.blobs.chunk_reuse import ChunkReuse
 from agent.drivers.blobs.file_writing import BlobFiles, PartialFile
-from agent.foundation.errors import NotFound
+from agent.foundation.errors import Busy, NotFound
 from agent.logic.distribution.base_offer import parse_offer
 from agent.logic.distribution.chunk_availability import ChunkAvailability
 from agent.logic.distribution.known_bases import Base
@@ -24,7 +24,7 @@ A, B, C, D = (weights(seed, 200_008) for seed in range(4))
 
 class Known:
     def __init__(self):
-        self.graphs, self.closed, self.related = {}, set(), []
+        self.graphs, self.closed, self.related, self.pays = {}, set(), [], False
 
     def choose(self, _digest, newest):
         blobs = dict.fromkeys((*self.related, *newest))
@@ -34,7 +34,7 @@ class Known:
         return site == "near" or base not in self.closed
 
     def is_metered(self, _site):
-        return False
+        return self.pays
 
 
 class Source:
@@ -162,6 +162,19 @@ async def test_a_base_that_fewer_sites_may_read_is_only_offered_and_only_to_thos
     assert parse_offer(reuse.offer_for("near")).bases == (old,)
     assert old not in reuse.offer_for("far")
     assert parse_layout((sites.folder / "layouts" / new.hex()).read_bytes(), manifest.bytes) == await layout()
+
+
+@pytest.mark.parametrize("pays", [False, True])
+async def test_a_site_that_pays_for_its_traffic_asks_for_a_coded_stream_even_for_a_small_blob(sites, pays):
+    offers, sites.known.pays = [], pays
+
+    def stream(_blob, _file, offer):
+        offers.append(parse_offer(offer).is_metered)
+        raise Busy("no stream now")
+
+    sites.source.stream = stream
+    await sites.fetch(*as_safetensors({"a": A, "b": B}))
+    assert offers[:1] == [True] * pays
 
 
 async def test_no_more_is_looked_at_than_the_bounds_say(sites, monkeypatch):

@@ -52,6 +52,11 @@ def test_gguf_with_its_own_alignment_and_a_vocabulary_beyond_the_first_read(tmp_
     assert found == expected(tensors)
 
 
+def test_gguf_with_too_many_entries_is_not_read(tmp_path, monkeypatch):
+    monkeypatch.setattr(module, "GGUF_ENTRIES_MAX", len(TENSORS))
+    assert places(tmp_path, *as_gguf(TENSORS)) == []
+
+
 def test_onnx_constants_and_lists_of_floats_are_tensors(tmp_path):
     model = onnx_model({})
     model.graph.node.append(helper.make_node("Constant", [], ["x"], value=numpy_helper.from_array(TENSORS["b"], "b")))

@@ -48,3 +48,7 @@ def test_the_latest_files_are_remembered_and_the_largest_named(monkeypatch):
     flows = flows_of(one, two, one, three, one, two)
     assert flows.flows[0].bytes == 30 + 10 + 20 + 10
     assert sorted(file.bytes for file in flows.files) == [20, 30]
+
+
+def test_a_file_that_has_served_as_a_base_counts_when_it_is_sent_itself():
+    assert [row.bytes for row in flows_of(replace(FILE, bytes=0), FILE).flows] == [1000]
