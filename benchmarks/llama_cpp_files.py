@@ -50,7 +50,7 @@ def smollm_gguf(name: str) -> Path:
         FOLDER.mkdir(parents=True, exist_ok=True)
         made = file.with_suffix(".new")
         if name == "F32":
-            _write(download(), made)
+            write_gguf(download(), made)
         else:
             command = [program("llama-quantize"), smollm_gguf("F32"), made, name]
             subprocess.run(command, check=True, capture_output=True)
@@ -58,7 +58,8 @@ def smollm_gguf(name: str) -> Path:
     return file
 
 
-def _write(source: Path, file: Path) -> None:
+def write_gguf(source: Path, file: Path) -> None:
+    """Write a model like SmolLM2, from its Hugging Face folder, in float32."""
     config, tokenizer = (json.loads((source / f"{stem}.json").read_text()) for stem in ("config", "tokenizer"))
     weights, writer = read_folder(source), gguf.GGUFWriter(file, "llama")
     shape, vocabulary = weights.shape, tokenizer["model"]["vocab"]
