@@ -295,6 +295,8 @@ class PartialFile:
                 self._file.seek(manifest.offset(index))
                 _write_all(self._file, data)
                 self._mark_stored(range(index, index + 1))
+                if index and not manifest.offset(index) % WRITE_BACK_BYTES:  # chunks from other blobs come fast
+                    linux_calls.start_write_back(self._file.fileno())
         return True
 
     def for_streams(self, manifest: Manifest) -> tuple[StreamedBlob, int]:
