@@ -168,8 +168,13 @@ def _announce(site: LocalSite, status: Status, *, as_json: bool) -> None:
             examples[model.name] = find_example(access, model.name, "", site.folder.examples)
     if as_json:
         models = [
-            {"name": model.name, "version": model.version, "state": model.state, "reason": model.reason}
-            | {"request": examples[model.name].command if model.name in examples else None}
+            {
+                "name": model.name,
+                "version": model.version,
+                "state": model.state,
+                "reason": model.reason,
+                "request": examples[model.name].command if model.name in examples else None,
+            }
             for model in status.models
         ]
         facts = {"site": status.name, "url": access.url, "token": access.token or None, "models": models}

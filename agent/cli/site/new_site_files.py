@@ -53,7 +53,8 @@ def planned_settings(args: argparse.Namespace, carried: Sections | None = None) 
         raise UsageError(
             f"--announce is given {len(announce)} times", why=f"a site announces at most {ADDRESSES_MAX} addresses"
         )
-    if settings.listen.announce not in ((), announce) or not settings.network.inbound:
+    is_contradicted = settings.listen.announce not in ((), announce) or not settings.network.inbound
+    if is_contradicted and config_path(args).exists():
         said = f"announce = {list(settings.listen.announce)}" if settings.network.inbound else "inbound = false"
         raise UsageError(
             f"--announce contradicts {config_path(args)}",
@@ -107,7 +108,7 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
     if not config.exists():
         _check_folder(config.parent, "the settings' directory", f"{_HERE} file with --config")
     troubles = port_conflicts.troubles(settings)
-    if troubles and replace(settings.listen, announce=()) != ListenSection():
+    if troubles and config.exists() and replace(settings.listen, announce=()) != ListenSection():
         raise ConfigError(
             "the site could not listen at its ports", why="\n".join(troubles), mend=f"{port_conflicts.MEND} of {config}"
         )
