@@ -106,11 +106,14 @@ UPLOAD_PIECE_BYTES_MAX = 8 << 20
 CHUNK_BYTES = 256 << 10
 """Small, so that a corrupt chunk costs little; large enough for a manifest of 128 KiB per GiB."""
 
-BLOB_BYTES_MAX = 16 << 30
-"""65,536 chunks; their manifest has 2 MiB, half of MESH_BODY_BYTES_MAX."""
+BLOB_BYTES_MAX = 256 << 30
+"""A model of 120 billion parameters with 16 bits in one file. Its manifest has 34 MiB, and is held in memory."""
+
+OLDER_BLOB_BYTES_MAX = 16 << 30
+"""The largest blob that a site without ``Capability.STREAMS_BLOBS`` takes."""
 
 MODEL_FILES_MAX = 64
-"""Files of one model version: enough for a terabyte, and as many as a site fetches at once."""
+"""Files of one model version: enough for terabytes, and as many as a site fetches at once."""
 
 NAME_CHARS_MAX = 64
 """Names of sites, models and jobs: ``[a-z0-9]([a-z0-9._-]*)``; never a path."""

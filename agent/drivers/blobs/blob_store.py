@@ -41,15 +41,16 @@ from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.foundation.randomness import Rng
 from agent.logic.distribution.fetch_events import SourceRole
 from agent.logic.distribution.known_bases import KnownBases
-from agent.logic.distribution.manifest import Manifest, parse
+from agent.logic.distribution.manifest import MANIFEST_BYTES_MAX, Manifest, parse
 from agent.logic.distribution.tensor_layout import encode_layout
-from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES
+from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MODEL_FILES_MAX
 
 FETCHES_MAX: Final = 64
 """Concurrent fetches; each may buffer 8 MiB."""
 
-MANIFESTS_CACHED_MAX: Final = 16
-"""Parsed manifests kept in memory; the largest has 65,536 chunks (about 6 MB)."""
+MANIFESTS_CACHED_MAX: Final = 2 * MODEL_FILES_MAX
+MANIFEST_BYTES_CACHED_MAX: Final = 2 * MANIFEST_BYTES_MAX
+"""Parsed manifests kept in memory: those of two of the largest models."""
 
 VERIFIED_FOR_S: Final = 600.0
 """Time for which verified data counts as intact: it is still in the page cache, so reading it again proves
@@ -123,7 +124,8 @@ class BlobStore:
         """Return the parsed manifest; errors as ``read_manifest``, and ``Malformed``."""
         if (known := self._parsed.get(digest)) is None:
             known = parse(digest, self.read_manifest(digest))
-            if len(self._parsed) >= MANIFESTS_CACHED_MAX:
+            cached_bytes = sum(len(manifest.chunks.entries) for manifest in (known, *self._parsed.copy().values()))
+            if len(self._parsed) >= MANIFESTS_CACHED_MAX or cached_bytes > MANIFEST_BYTES_CACHED_MAX:
                 self._parsed.clear()
             self._parsed[digest] = known
         return known

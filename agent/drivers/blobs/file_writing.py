@@ -6,7 +6,6 @@ A blob being stored is an ``IncomingBlob`` file, which becomes the blob or is de
 
 import contextlib
 import errno
-import hashlib
 import os
 import secrets
 import stat
@@ -23,9 +22,9 @@ from agent.drivers.system.disk_errors import as_store_fault, fault_of
 from agent.drivers.system.state_files import BY_UMASK, replace_file
 from agent.foundation.errors import Corruption, NotFound, Refused, StoreFault
 from agent.foundation.ids import ID_BYTES, Digest, short
-from agent.logic.distribution.manifest import Manifest, build, digest_of, encode
+from agent.logic.distribution.manifest import MANIFEST_BYTES_MAX, Manifest, ManifestBuilder, build, digest_of, encode
 from agent.wire.internal.transfers import StreamedBlob
-from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MESH_BODY_BYTES_MAX
+from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES
 
 WRITE_BACK_BYTES = 16 << 20
 """The disk begins to write after so many. Gigabytes at the end would hold up every other flush of the site."""
@@ -56,7 +55,7 @@ class BlobFiles:
         try:
             with path.open("rb") as stream:
                 size = os.fstat(stream.fileno()).st_size  # read(n) allocates n bytes first
-                encoded = stream.read(min(size, MESH_BODY_BYTES_MAX) + 1)
+                encoded = stream.read(min(size, MANIFEST_BYTES_MAX) + 1)
         except FileNotFoundError:
             raise absent(digest) from None
         except OSError as error:
@@ -162,10 +161,7 @@ class IncomingBlob:
     def __init__(self, files: BlobFiles, bytes_max: int) -> None:
         self._files = files
         self._bytes_max = min(bytes_max, BLOB_BYTES_MAX)
-        self._bytes = 0
-        self._hashes: list[bytes] = []
-        self._last_hash = hashlib.sha256()
-        """Of the chunk that is not complete yet."""
+        self._manifest = ManifestBuilder()
         self._is_closed = False
         self._lock = threading.Lock()
         """Protects the file from being closed while a thread still writes."""
@@ -189,34 +185,23 @@ class IncomingBlob:
             Refused: the blob would be larger than allowed.
             StoreFault: the disk is full or broken.
         """
-        if self._bytes + len(piece) > self._bytes_max:
+        if self._manifest.bytes + len(piece) > self._bytes_max:
             raise Refused("the blob is too large", why=f"the limit is {self._bytes_max} bytes")
         self._files.room.require_free(len(piece))
         with self._lock, as_store_fault("a blob cannot be stored"):
             if self._is_closed:  # cancelled meanwhile
                 return
-            self._files.room.take(self._path.name, self._bytes + len(piece))
+            self._files.room.take(self._path.name, self._manifest.bytes + len(piece))
             _write_all(self._file, piece)
-            if self._bytes % WRITE_BACK_BYTES + len(piece) >= WRITE_BACK_BYTES:
+            if self._manifest.bytes % WRITE_BACK_BYTES + len(piece) >= WRITE_BACK_BYTES:
                 linux_calls.start_write_back(self._file.fileno())
-            self._hash(memoryview(piece))
-
-    def _hash(self, rest: memoryview) -> None:
-        while rest:
-            part = rest[: CHUNK_BYTES - self._bytes % CHUNK_BYTES]
-            self._last_hash.update(part)
-            self._bytes += len(part)
-            if not self._bytes % CHUNK_BYTES:
-                self._hashes.append(self._last_hash.digest())
-                self._last_hash = hashlib.sha256()
-            rest = rest[len(part) :]
+            self._manifest.add(piece)
 
     def publish(self) -> Digest:
         """Flush and rename the file; return the blob's digest."""
         if self._is_closed:
             raise Refused("the blob was not stored", why="its stream ended early")
-        last = [self._last_hash.digest()] if self._bytes % CHUNK_BYTES else []
-        encoded = encode(Manifest(self._bytes, CHUNK_BYTES, (*self._hashes, *last)))
+        encoded = encode(self._manifest.finish())
         digest = digest_of(encoded)
         self._files.cancel_removal(digest)
         with contextlib.suppress(NotFound, Corruption):

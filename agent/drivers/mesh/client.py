@@ -24,6 +24,7 @@ from agent.foundation.errors import AtollError, Malformed, NotFound, NotUndersto
 from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS
 from agent.logic.distribution.chunk_availability import HOLDING_BYTES_MAX, ChunkAvailability, parse_holding
+from agent.logic.distribution.manifest import MANIFEST_BYTES_MAX
 from agent.logic.distribution.tensor_layout import LAYOUT_BYTES_MAX
 from agent.logic.membership.member import Member
 from agent.logic.site.unreachable_reason_codes import NO_ANSWER, UnreachableReason
@@ -316,7 +317,7 @@ class RemoteBlobs:
 
     async def manifest(self, digest: Digest) -> bytes:
         """Fetch the encoded manifest."""
-        return await self._get(digest, "manifest", MESH_BODY_BYTES_MAX)
+        return await self._get(digest, "manifest", MANIFEST_BYTES_MAX)
 
     async def layout(self, digest: Digest) -> bytes:
         """Fetch the encoded layout of tensors."""

@@ -31,7 +31,7 @@ from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import CALLER, RELAY
 from agent.gateway.rest.routes import Ports, Route, Undocumented
 from agent.logic.distribution.chunk_availability import READERS_MAX, ChunkAvailability, encode_holding
-from agent.logic.distribution.manifest import Manifest
+from agent.logic.distribution.manifest import CHUNKS_MAX, Manifest
 from agent.logic.identity.certificates import Identity
 from agent.wire import blob_stream
 from agent.wire.internal.transfers import BasesGranted, StreamedBlob
@@ -164,7 +164,7 @@ class BlobEndpoints:
         """Send one chunk, which is checked against the manifest when it is read."""
         digest = await self._allowed(request)
         index = request.match_info["index"]
-        if not (index.isascii() and index.isdigit() and len(index) <= 6):  # noqa: PLR2004 - 65,536 chunks
+        if not (index.isascii() and index.isdigit() and len(index) <= len(str(CHUNKS_MAX))):
             raise UsageError("the index of the chunk is not a number")
         async with self._reads:
             try:
