@@ -24,7 +24,7 @@ from agent.drivers.system.file_descriptors import open_without_link
 from agent.foundation.errors import Malformed, UsageError
 from agent.foundation.ids import Digest
 from agent.foundation.zip_errors import ZIP_ERRORS
-from agent.logic.distribution.manifest import build, digest_of, encode
+from agent.logic.distribution.manifest import SIZE_LIMIT, build, digest_of, encode
 from agent.logic.serving.onnx.external_data import WeightsFile, weights_file
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES
 
@@ -234,5 +234,5 @@ def _why_no_file(path: Path, found: os.stat_result) -> str:
     if not found.st_size:
         return "it is empty: the export, copy or download did not finish; repeat it"
     if found.st_size > BLOB_BYTES_MAX:
-        return f"it has {found.st_size:,} bytes, and a model has at most {BLOB_BYTES_MAX:,}"
+        return f"it has {found.st_size:,} bytes, and {SIZE_LIMIT}"
     return ""

@@ -19,6 +19,7 @@ from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.push_documents import PushPlan, check_no_place, draft_documents, read_golden
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.push_preparation import complete_options, fetch_model, prepare_model
+from agent.cli.models.push_upload import upload_files, warn_of_older_sites
 from agent.cli.models.push_waiting import WaitResult, WaitTimeouts, read_site_ids, wait_until_served
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
 from agent.cli.models.scaling_reports import open_scaling_reports
@@ -122,6 +123,8 @@ class _Published:
     """The ids of the sites that are going to serve it, by their names."""
     lacking: Sequence[str]
     """Sites that it is for, but that cannot serve its kind."""
+    too_old: Sequence[str] = ()
+    """Sites that it is for, but whose release refuses its signature or the size of its files."""
 
 
 def push(args: argparse.Namespace) -> int:
@@ -210,10 +213,11 @@ def _publish(
 ) -> _Published:
     """Upload, try and publish the model. This can be repeated at another site, as it keeps nothing of the first."""
     client = caller.client
+    digests = [file.digest() for file in model.files]
     plan = PushPlan(
         client,
         options,
-        [file.digest() for file in model.files],
+        digests,
         sum(file.bytes for file in model.files),
         model.kind,
         golden=golden,
@@ -225,9 +229,8 @@ def _publish(
     plans = confirm_losses(client, caller.confirmation, plan.documents()).plans
     selected = plans.get(options.name, DeploymentPlan(model=options.name, expected=[], losing=[]))
     site_ids = read_site_ids(client)
-    for file in model.files:
-        file.content.seek(0)
-        client.upload("/1/blobs", file.content, file.bytes, plan.version.residency)
+    too_old = (*options.scope.too_old, *warn_of_older_sites(model.files, selected))
+    upload_files(client, model.files, digests, plan.version.residency)
     if options.confirm_tensors or not plan.keeps_version:
         if model.can_be_tried and not options.no_check:
             plan.version = _checked(client, plan)
@@ -241,8 +244,8 @@ def _publish(
         replace_file(options.receipt, json.dumps([plan.version.version, plan.version.manifest.hex()]).encode())
     changed = plan.changed()
     documents = signing.publish(changed) if changed else []
-    expected = {name: site_ids.get(name, "") for name in selected.expected if name not in options.scope.too_old}
-    return _Published(plan, changed, documents, expected, selected.lacking or ())
+    expected = {name: site_ids.get(name, "") for name in selected.expected if name not in too_old}
+    return _Published(plan, changed, documents, expected, selected.lacking or (), too_old)
 
 
 def _follow(options: PushOptions, caller: Caller, model: PreparedModel, published: _Published) -> PushResult:
@@ -257,7 +260,7 @@ def _follow(options: PushOptions, caller: Caller, model: PreparedModel, publishe
         return result
 
     _report_published(caller.reporter, plan, deployment, length)
-    expected = [*published.expected, *published.lacking, *options.scope.too_old]
+    expected = [*published.expected, *published.lacking, *published.too_old]
     _warn_of_absent_sites(client, version, deployment, expected)
     if (model.kind.packages or model.kind.runs_library) and published.lacking:
         names = abridged([*map(clean, published.lacking)], NAMES_SHOWN_MAX)

@@ -68,8 +68,17 @@ def refresh_upload(client: AdminClient, stored: StoredBlob) -> None:
     _send(client, stored, 0, b"", ())
 
 
-def _send(client: AdminClient, stored: StoredBlob, at: int, piece: bytes, residency: Sequence[str]) -> UploadProgress:
-    query = urlencode({"bytes": stored.bytes, "at": at, "residency": " ".join(residency)})
+def ask_about_upload(
+    client: AdminClient, blob: StoredBlob, residency: Sequence[str], *, room_bytes: int = 0
+) -> UploadProgress:
+    """Return how much of the blob the site has. It refuses if it lacks the blob, and room for ``room_bytes``."""
+    return _send(client, blob, 0, b"", residency, **({"room": room_bytes} if room_bytes else {}))
+
+
+def _send(
+    client: AdminClient, stored: StoredBlob, at: int, piece: bytes, residency: Sequence[str], **more: int
+) -> UploadProgress:
+    query = urlencode({"bytes": stored.bytes, "at": at, "residency": " ".join(residency), **more})
     return UploadProgress.read(client.post_bytes(f"/1/uploads/{stored.digest}?{query}", piece, UPLOAD_TIMEOUT_S))
 
 

@@ -373,6 +373,8 @@ class EffectRunner:
         try:
             if not sources and not self._blobs.is_held(effect.digest):
                 raise Unreachable("no living site is known to have it")
+            if effect.model_files and not self._blobs.is_held(effect.digest):
+                self._blobs.model_space.promise(effect.model_files, effect.model_bytes)
             async with pause:
                 self._fetches[pause] = effect.digest
                 await self._blobs.fetch(effect.digest, sources, effect.bytes_max, metered, roles, need_sources)

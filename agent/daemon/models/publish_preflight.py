@@ -13,7 +13,7 @@ from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.holdings import Holdings
 from agent.daemon.models.model_test_load import UNCHECKED
-from agent.daemon.models.unfit_sites import unfit_sites, why_unfit
+from agent.daemon.models.unfit_sites import name_sites_with_small_files, unfit_sites, why_unfit
 from agent.daemon.models.workers import Workers
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient
@@ -35,7 +35,7 @@ from agent.wire.answers.publishing import (
 from agent.wire.catalog_documents import Body, Deployment, Key, ModelVersion
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.limits import GOLDEN_CHARS_MAX, MODEL_FILES_MAX, UPSTREAM_CHARS_MAX
+from agent.wire.limits import GOLDEN_CHARS_MAX, MODEL_FILES_MAX, OLDER_BLOB_BYTES_MAX, UPSTREAM_CHARS_MAX
 from agent.wire.mesh_calls import Declined, ModelReasonRequest
 
 BODIES_MAX = 64
@@ -97,6 +97,8 @@ class AdminPublishing:
                 lacking = {site.name for site in unfit_sites(self._site, version.kind)}
                 plan.expected = sorted({*expected} - lacking)
                 plan.lacking = sorted({*expected} & lacking)
+            if version.bytes > OLDER_BLOB_BYTES_MAX:
+                plan.older = sorted({*plan.expected} & name_sites_with_small_files(self._site))
             rows.append(plan)
         return rows
 

@@ -39,6 +39,12 @@ def _is_fit(record: SiteRecord, kind: ModelKind) -> bool:
     return bool(record.features & Feature.LLAMA_SERVER)
 
 
+def name_sites_with_small_files(site: Site) -> set[str]:
+    """Return the members whose release takes no file above ``OLDER_BLOB_BYTES_MAX``."""
+    older = (member for member in site.swim.members().values() if not supports(member.record, Capability.STREAMS_BLOBS))
+    return {identity.claims.name for member in older if (identity := site.identities.get(member.site)) is not None}
+
+
 def passed_over(site: Site, version: ModelVersion) -> set[str]:
     """Return the names of the sites that the version is deployed to, but that are unfit for it."""
     entry = site.catalog.get(Key("deployment", version.name))

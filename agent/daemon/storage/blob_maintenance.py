@@ -21,6 +21,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Corruption, Refused, UsageError
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
+from agent.logic.distribution.manifest import SIZE_LIMIT
 from agent.logic.distribution.retention import BlobUse
 from agent.logic.site.site_events_and_effects import BlobDamaged, BlobsFull, BlobStored, CollectRequested
 from agent.wire.answers.blobs import Blob, BlobList, CollectedBlobs, StoredBlob, VerifiedBlob
@@ -79,12 +80,13 @@ class AdminBlobs:
             reserve_bytes=room.reserve_bytes,
         )
 
-    async def store_blob(self, stream: AsyncIterator[bytes | memoryview]) -> StoredBlob:
-        """Keep a blob under its digest.
+    async def store_blob(self, stream: AsyncIterator[bytes | memoryview], size: int = 0) -> StoredBlob:
+        """Keep a blob under its digest. Nothing is read unless ``size`` bytes fit.
 
         Raises:
             Refused: larger than BLOB_BYTES_MAX. StoreFault: the disk is full.
         """
+        await asyncio.to_thread(self._blobs.require_room, size)
         digest = await self._blobs.put_stream(stream)
         self._driver.feed(BlobStored(digest))
         return StoredBlob(digest=digest.hex(), bytes=self._blobs.size(digest))
@@ -135,12 +137,12 @@ class AdminBlobs:
             if size is None:
                 raise UsageError("an upload needs a Content-Length")
             if size > BLOB_BYTES_MAX:
-                raise Refused(f"a blob of {size:,} bytes", why=f"the limit is {BLOB_BYTES_MAX:,}")
+                raise Refused(f"a blob of {size:,} bytes", why=SIZE_LIMIT)
             if uploads.locked():
                 raise Busy("too many concurrent uploads", why=f"the limit is {UPLOADS_MAX}")
             pid = peer_pid(connection) if (connection := request.get_extra_info("socket")) else 0
             async with uploads, aclosing(read_upload(request, size)) as body:
-                stored = await self.store_blob(body)
+                stored = await self.store_blob(body, size)
             self._uploaders.append((read_digest(stored.digest), pid))
             return answer(stored)
 

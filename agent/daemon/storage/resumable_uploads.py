@@ -24,7 +24,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, Corruption, Malformed, NotFound, OutsideResidency, Refused, UsageError
 from agent.foundation.ids import Digest
 from agent.wire.answers.blobs import UploadProgress
-from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, UPLOAD_PIECE_BYTES_MAX
+from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MODEL_FILES_MAX, UPLOAD_PIECE_BYTES_MAX
 
 UNFINISHED_MAX = 32
 """Each has an open file, and its place on the disk. The one that has rested longest makes room."""
@@ -82,6 +82,9 @@ class ResumableUploads:
         if at + len(piece) > size or (len(piece) % CHUNK_BYTES and at + len(piece) != size):
             raise UsageError("the piece does not fit the file", why=f"it must end after a multiple of {CHUNK_BYTES}")
         if not await self._is_stored(digest):
+            if "room" in request.query:  # for all files that the client is about to send
+                room_bytes = _read_count(request, "room", MODEL_FILES_MAX * BLOB_BYTES_MAX)
+                await asyncio.to_thread(self._blobs.require_room, room_bytes)
             login = LOGIN.get()
             reached = await self._append((login.key_id if login else b"", digest), size, at, piece)
             if reached < size:
@@ -120,6 +123,7 @@ class ResumableUploads:
         if upload is None:
             if at or (size and not piece):
                 return 0
+            await asyncio.to_thread(self._blobs.require_room, size)
             upload = await self._begin(name)
         async with upload.writing:
             if self._unfinished.get(name) is not upload:
@@ -156,11 +160,8 @@ class ResumableUploads:
         await asyncio.to_thread(upload.file.close)
 
 
-def _read_count(request: web.Request, key: str) -> int:
+def _read_count(request: web.Request, key: str, most: int = BLOB_BYTES_MAX) -> int:
     text = request.query.get(key, "")
-    if (
-        not (text.isascii() and text.isdecimal() and len(text) <= len(str(BLOB_BYTES_MAX)))
-        or int(text) > BLOB_BYTES_MAX
-    ):
-        raise UsageError(f"{key}: expected a number of bytes", why=f"a file may have {BLOB_BYTES_MAX:,}")
+    if not (text.isascii() and text.isdecimal() and len(text) <= len(str(most))) or int(text) > most:
+        raise UsageError(f"{key}: expected a number of bytes", why=f"the limit is {most >> 30} GiB")
     return int(text)

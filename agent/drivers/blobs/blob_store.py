@@ -32,6 +32,7 @@ from agent.drivers.blobs.fetch import BlobFetch
 from agent.drivers.blobs.fetch_progress import FetchProgress
 from agent.drivers.blobs.file_writing import BlobFiles, IncomingBlob, PartialFile, absent, file_chunks, name_of
 from agent.drivers.blobs.layout_files import LayoutFiles
+from agent.drivers.blobs.model_space import ModelSpace
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.directory_fsync_and_listing import blobs_in
 from agent.drivers.system.disk_errors import fault_of
@@ -81,6 +82,7 @@ class BlobStore:
         """
         self._files = BlobFiles(directory, reserve_bytes, bytes_max)
         self.room = self._files.room
+        self.model_space = ModelSpace(self._files, self.is_fetching)
         self.disk = directory.parent
         """A folder on the same disk that always exists."""
         self.known_bases: KnownBases | None = None
@@ -308,6 +310,12 @@ class BlobStore:
             return await self.publish(writer)
         finally:
             await asyncio.to_thread(writer.close)
+
+    def require_room(self, needed_bytes: int) -> None:
+        """Check that so many more bytes fit; ``DiskFull`` or ``StoreFault`` says how much is missing."""
+        self._files.make_folders()
+        self.room.require_quota(needed_bytes)
+        self.room.require_free(needed_bytes)
 
     async def begin_incoming(self, bytes_max: int = BLOB_BYTES_MAX) -> IncomingBlob:
         """Begin a blob to which the caller adds chunks. The caller closes it, also after ``publish``."""

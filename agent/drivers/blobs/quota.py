@@ -7,8 +7,9 @@ Thread-safe.
 
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import NoReturn
 
 from agent.drivers.system.directory_fsync_and_listing import files_in
 from agent.drivers.telemetry.prometheus_format import metric_family
@@ -53,14 +54,28 @@ class BlobQuota:
             if fits:
                 sizes[name] = needed_bytes
         if not fits:
-            self.on_full()
-            raise StoreFault(
-                "the quota for blobs is used up",
-                why=f"{grows:,} bytes more are needed, {used:,} of {self.bytes_max:,} are used",
-                mend="atoll blobs list shows what uses it; "
-                "atoll model retire NAME:VERSION frees the space of a version;"
-                " or raise storage.blob_bytes_max",
-            )
+            self._refuse(grows, used)
+
+    def require_quota(self, total_bytes: int, names: Iterable[str] = ()) -> None:
+        """Check that these files may have ``total_bytes`` together, without reserving them; errors as ``take``."""
+        if not self.bytes_max:
+            return
+        with self._lock:
+            sizes = self._load_sizes()
+            used = sum(sizes.values())
+            grows = total_bytes - sum(sizes.get(name, 0) for name in names)
+        if grows > 0 and used + grows > self.bytes_max:
+            self._refuse(grows, used)
+
+    def _refuse(self, needed_bytes: int, used_bytes: int) -> NoReturn:
+        self.on_full()
+        raise StoreFault(
+            "the quota for blobs is used up",
+            why=f"{needed_bytes:,} bytes more are needed, {used_bytes:,} of {self.bytes_max:,} are used",
+            mend="atoll blobs list shows what uses it; "
+            "atoll model retire NAME:VERSION frees the space of a version;"
+            " or raise storage.blob_bytes_max",
+        )
 
     def move(self, name: str, to: str) -> None:
         """Record that the file ``name`` was renamed to ``to``, replacing it."""
@@ -81,18 +96,19 @@ class BlobQuota:
         except OSError:
             return False
 
-    def require_free(self, needed_bytes: int) -> None:
-        """Check that the reserve stays free.
+    def require_free(self, needed_bytes: int, promised_bytes: int = 0) -> None:
+        """Check that the reserve stays free, also when other downloads have taken their ``promised_bytes``.
 
         Raises:
             DiskFull: the text says how much is missing.
         """
         free = _free_bytes(self._folders[0])
-        if free - needed_bytes < self.reserve_bytes:
+        if free - needed_bytes - promised_bytes < self.reserve_bytes:
             self.on_full()
+            why = f"{needed_bytes:,} bytes are needed, {free:,} are free, {self.reserve_bytes:,} stay in reserve"
             raise DiskFull(
                 "the disk is full",
-                why=f"{needed_bytes:,} bytes are needed, {free:,} are free, {self.reserve_bytes:,} stay in reserve",
+                why=f"{why}, and {promised_bytes:,} are kept for other downloads" if promised_bytes else why,
                 mend=(
                     "free space on the disk of state_dir; atoll model retire NAME:VERSION frees the space of a version"
                 ),

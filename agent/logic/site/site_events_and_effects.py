@@ -423,6 +423,9 @@ class FetchBlob(Struct):
     """The sources that pay for their traffic."""
     roles: tuple[tuple[SiteId, SourceRole], ...] = ()
     """Of the sources that are not simply near."""
+    model_files: tuple[Digest, ...] = ()
+    """For a file of a large model: all of its files, which need ``model_bytes`` of the disk together."""
+    model_bytes: int = 0
 
 
 class AddSources(Struct):

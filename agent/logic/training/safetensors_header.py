@@ -113,7 +113,7 @@ def _tensor(name: str, entry: Mapping[str, Any], start: int) -> StoredTensor:
         raise Malformed(
             f"tensor {name[:80]!r} is of type {str(dtype)[:20]}", why=f"models are trained in {', '.join(TYPE_BYTES)}"
         )
-    if not all(type(number) is int and 0 <= number <= FILE_BYTES_MAX for number in (*shape, begin, end)):
+    if not all(type(number) is int and 0 <= number < 1 << 63 for number in (*shape, begin, end)):
         raise ValueError(name)
     found = StoredTensor(dtype, shape, start + begin)
     if found.end != start + end:

@@ -30,6 +30,8 @@ class DeploymentPlan(JsonObject):
     """Sentences that say how a residency label is at fault."""
     lacking: Sequence[str] | None = None
     """Only for some kinds: the selected sites that are unfit for the kind. They are not among the expected ones."""
+    older: Sequence[str] = ()
+    """Only for a model of more than 16 GiB: the expected sites whose release takes no file that large."""
 
 
 class AffectedHolding(HoldingRow):

@@ -140,3 +140,20 @@ def test_a_removed_model_ends_a_stream(sites: list[Daemon], tmp_path: Path) -> N
 def test_a_revocation_ends_a_stream(sites: list[Daemon], tmp_path: Path) -> None:
     _, blob = begin(sites, tmp_path / "revoked")
     check_that_it_ends_the_stream(sites, blob, "site", "revoke", "paris", "--yes")
+
+
+def test_a_model_that_does_not_fit_is_refused_before_its_first_byte(tmp_path: Path) -> None:
+    def limit_blobs(site: Daemon) -> None:
+        site.configure(settings(0) + f"[storage]\nblob_bytes_max = {(100 if site.name == 'hub' else 60) * MIB}\n")
+
+    with that_met({"hub": "DE", "tower": "DE"}, limit_blobs) as (hub, tower):
+        too_large = str(write_large_model(tmp_path / "large", 101))
+        refusal = hub.cli("model", "push", too_large, "--no-check", ok=False)
+        assert "the quota for blobs is used up" in refusal.stderr
+        assert not [*hub.state_dir.glob("blobs/data/*")], "not even its graph"
+
+        model = write_large_model(tmp_path / "medium", 70)
+        push(hub, model, tower)
+        wait_for(lambda: "quota" in tower.get("/1/status")["models"][0]["reason"], 30, "the tower says why", [tower])
+        assert not [*tower.state_dir.glob("blobs/data/*"), *tower.state_dir.glob("blobs/partial/*")]
+        hub.cli("model", "push", str(model), "--no-check", "--no-wait", "--sites", "tower")  # needs no second copy

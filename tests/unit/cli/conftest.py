@@ -387,7 +387,7 @@ class CannedSite:
         self.asked.append("collect")
         return [row["digest"] for row in self.blob_rows if row["standing"] == "unnamed"]
 
-    async def store_blob(self, stream: AsyncIterator[bytes]) -> StoredBlob:
+    async def store_blob(self, stream: AsyncIterator[bytes], _size: int) -> StoredBlob:
         self.blob = b"".join([part async for part in stream])
         digest = digest_of(encode(build(batches(self.blob))))
         return StoredBlob(digest=digest.hex(), bytes=len(self.blob))

@@ -18,9 +18,9 @@ from typing import Any, Final
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.models.hugging_face.model_downloads import GgufDownload
 from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed
-from agent.cli.shared.output import clean
+from agent.cli.shared.output import clean, size
 from agent.drivers.system.feature_registry import load_part
-from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.foundation.errors import AtollError, DiskFull, NotFound, UsageError
 
 FORM: Final = "hf:OWNER/NAME[@REVISION][/FILE]"
 TIMEOUT_S: Final = 60.0
@@ -109,6 +109,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
             missing = sorted({name for name in files if not (folder / name).exists()})
             has_projector = wants_projector and any(projector_for(name, names) for name in missing)
             use.check({folder / name: names[name] for name in missing}, folder / wanted, has_projector=has_projector)
+            _require_space(cache, repository, sum(names[name] for name in missing))
             for name in missing:
                 with _explained(reference):
                     cached = client.hf_hub_download(repository, name, revision=about.sha)
@@ -131,6 +132,19 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
             renamed = type(error)(what, why=why, mend=mend)
             vars(renamed).update(vars(error) | vars(renamed))  # such as the extra that is missing
             raise renamed from None
+
+
+def _require_space(cache: Path, repository: str, needed_bytes: int) -> None:
+    """Raise ``DiskFull`` if the files cannot fit; Hugging Face's client only warns, and fails hours later."""
+    free_bytes = shutil.disk_usage(cache).free
+    # What the cache has of the repository, also of an interrupted download, may be all or part of these files.
+    kept = (cache / f"models--{repository.replace('/', '--')}" / "blobs").glob("*")
+    if needed_bytes > free_bytes and needed_bytes > free_bytes + sum(file.stat().st_size for file in kept):
+        raise DiskFull(
+            f"hf:{clean(repository)} does not fit on the disk of {cache}",
+            why=f"its files have {size(needed_bytes)}, and {size(free_bytes)} are free",
+            mend="free some space, or set HF_HUB_CACHE to a folder on another disk",
+        )
 
 
 def _stays_inside(name: str) -> bool:

@@ -8,6 +8,8 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from pathlib import Path
 
+import psutil
+
 from agent.cli.models.folder_files import config_if_any
 from agent.cli.models.hugging_face.file_sizes import SMALLER
 from agent.cli.models.hugging_face.model_downloads import Fetch, FolderDownload
@@ -19,7 +21,7 @@ from agent.features.language.cli.encoder_settings import read_modules
 from agent.features.language.cli.language_conversion import is_generator, require_converter
 from agent.features.language.cli.pipeline_support import PipelineSupport
 from agent.foundation.errors import UsageError
-from agent.wire.limits import BLOB_BYTES_MAX
+from agent.wire.limits import BLOB_BYTES_MAX, OLDER_BLOB_BYTES_MAX
 
 BITS_MIN, BITS_MAX = 4, 32
 """Fewest and most bits that a weight has in a converted model."""
@@ -77,6 +79,12 @@ class ConvertedFolderDownload(FolderDownload):
                     f"converted, it would have about {size(least)} or more, and a model may have {size(BLOB_BYTES_MAX)}"
                 ),
                 mend="choose a lower --precision, or push a GGUF file in parts" if is_rounded else SMALLER,
+            )
+        if least > OLDER_BLOB_BYTES_MAX and length > (memory := psutil.virtual_memory().total):
+            raise UsageError(
+                f"{root} is too large to be converted on this machine",
+                why=f"its weights have {size(length)}, and the machine has {size(memory)} of memory",
+                mend="push it from a machine with more memory, or push a GGUF file, which is not converted",
             )
         require_converter(root, ("onnx",) if is_rounded else PACKAGES)
 

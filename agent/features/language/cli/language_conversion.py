@@ -38,6 +38,8 @@ from agent.wire.limits import BLOB_BYTES_MAX
 EXPORTER = "agent.features.language.workers.convert.decoder_export"
 BUILDER = "agent.features.language.workers.convert.model_builder"
 PACKAGES = ("onnxruntime_genai", "transformers", "torch", "onnx_ir")
+DEFAULT_PRECISION_BYTES_MAX = 16 << 30
+"""A larger model gets 4 bits unless its precision is given, so that it fits a GPU of 24 GB, and older sites take it."""
 PRECISION = "int8"
 """The default precision. With 4 bits, a small model chooses a different token than its original one time in six."""
 OTHER_ARCHITECTURE = 3
@@ -122,7 +124,7 @@ def converted(
     precision = precision or ("int4" if config_if_any(path).get("quantization_config") else PRECISION)
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         is_own, built = _convert(path, Path(made), precision), Path(made, "model")
-        if is_default and precision != "int4" and _weights_bytes(built) > BLOB_BYTES_MAX:
+        if is_default and precision != "int4" and _weights_bytes(built) > DEFAULT_PRECISION_BYTES_MAX:
             note(f"atoll: it is too large with {precision}, so it gets int4")
             shutil.rmtree(built)
             precision = "int4"

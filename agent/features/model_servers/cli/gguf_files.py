@@ -19,7 +19,7 @@ from agent.wire.limits import BLOB_BYTES_MAX, MODEL_FILES_MAX
 
 NAMES_SHOWN = 6
 _PART = re.compile(r"(.*)-(\d{5})-of-\d{5}\.gguf")
-SPLIT = "llama-gguf-split --split-max-size 15G FILE NAME makes parts that fit, after --merge if it has parts"
+SPLIT = "llama-gguf-split --split-max-size 50G FILE NAME makes parts that fit, after --merge if it has parts"
 _OTHER_MODELS = ("*.onnx", "*.safetensors", "*.py", "genai_config.json")
 """A folder with one of these files is pushed as that kind of model, even if it also has GGUF files."""
 

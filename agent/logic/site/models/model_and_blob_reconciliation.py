@@ -49,6 +49,7 @@ from agent.logic.site.restored_state import SiteCapabilities
 from agent.logic.site.site_events_and_effects import (
     AccuracyRequirement,
     AskSite,
+    FetchBlob,
     GatewayChanged,
     LoadMeasured,
     LogMessage,
@@ -67,6 +68,8 @@ from agent.wire.membership_records import Device, Served, Signed, Stage
 from agent.wire.model_inventory import failing_key, handover_key
 from agent.wire.residency_matching import is_within
 
+SPACE_CHECKED_FROM_BYTES = 64 << 20
+"""For a smaller model it is enough that each file is checked by itself."""
 LOOK_INTERVAL_S = 1.0
 """Least time between two placements: many members change at once when a cluster is in trouble."""
 
@@ -173,7 +176,7 @@ class SiteBlobs:
             replace_machine=self._use_placement,
         )
         self._use_placement(scaling(host, now))
-        self.search = BlobSearch(swim, identities, rng, emit, ask, claims.region)
+        self.search = BlobSearch(swim, identities, rng, self._emit_for_search, ask, claims.region)
         self.leads = BlobLocationHints(catalog, swim, identities, site_jobs, self.versions)
         self.spare_files = SpareFiles(
             spare_files,
@@ -607,6 +610,17 @@ class SiteBlobs:
         for digest in self.site_models.needed(version):
             if digest not in self.held:
                 self.search.find(digest, leads, BLOB_BYTES_MAX, partial(self.site_models.must_pause, digest))
+
+    def _emit_for_search(self, effect: SiteEffect) -> None:
+        """Tell the fetch of a large model's file how much space the whole model needs."""
+        if isinstance(effect, FetchBlob):
+            fetched = (item.version for item in self.site_models.items.values() if item.needs_fetch)
+            for version in (*fetched, *self.spare_files.list_kept()):
+                is_large = version.bytes >= SPACE_CHECKED_FROM_BYTES
+                if is_large and effect.digest in version.blobs and self.site_models.needed(version) == version.blobs:
+                    effect = replace(effect, model_files=version.blobs, model_bytes=version.bytes)
+                    break
+        self._emit(effect)
 
     def _fetch_spare(self, version: ModelVersion, holder: SiteId) -> None:
         leads = self.leads.of_model(version, is_alone=True)

@@ -109,7 +109,7 @@ class Site:
         self._note("draft", spec.name)
         return spec.job(identifier=JobId("digits-00000001"), committee=(SiteId(b"\1" * 32),))
 
-    async def store_blob(self, stream: AsyncIterator[bytes]) -> StoredBlob:
+    async def store_blob(self, stream: AsyncIterator[bytes], _size: int) -> StoredBlob:
         data = bytearray()
         async for part in stream:
             data += part

@@ -5,6 +5,7 @@ import os
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from huggingface_hub import constants
@@ -89,13 +90,18 @@ def test_a_download_sends_no_telemetry_and_leaves_the_process_as_it_was(monkeypa
     assert not constants.HF_HUB_DISABLE_TELEMETRY
 
 
-def test_no_part_is_downloaded_if_one_is_too_large(monkeypatch, tmp_path) -> None:
+@pytest.mark.parametrize(
+    ("part_bytes", "refusal"),
+    [(2 * 10**11, r"hf:a/b/m-00002-of-00002\.gguf is too large"), (10**10, "hf:a/b does not fit on the disk")],
+)
+def test_no_part_is_downloaded_if_they_are_too_large(monkeypatch, tmp_path, part_bytes, refusal) -> None:
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=25 * 10**9))
     asked = []
 
     class Hub(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             asked.append(self.path)
-            files = [{"rfilename": f"m-0000{at}-of-00002.gguf", "size": at * 10**10} for at in (1, 2)]
+            files = [{"rfilename": f"m-0000{at}-of-00002.gguf", "size": at * part_bytes} for at in (1, 2)]
             self.send_response(200)
             self.end_headers()
             self.wfile.write(json.dumps({"id": "a/b", "sha": "c" * 40, "siblings": files}).encode())
@@ -104,7 +110,7 @@ def test_no_part_is_downloaded_if_one_is_too_large(monkeypatch, tmp_path) -> Non
         threading.Thread(target=hub.serve_forever, args=(0.01,), daemon=True).start()
         monkeypatch.setattr(constants, "ENDPOINT", f"http://127.0.0.1:{hub.server_port}")
         monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path))
-        with pytest.raises(UsageError, match=r"hf:a/b/m-00002-of-00002\.gguf is too large"), downloaded("hf:a/b"):
+        with pytest.raises(AtollError, match=refusal), downloaded("hf:a/b"):
             pass
         hub.shutdown()
     assert "/api/models/a/b?blobs=true" in [name.lower() for name in asked]

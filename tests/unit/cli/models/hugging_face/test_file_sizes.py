@@ -3,6 +3,7 @@
 import json
 import sys
 from contextlib import nullcontext
+from types import SimpleNamespace
 
 import pytest
 
@@ -27,26 +28,28 @@ def test_no_weights_are_fetched_that_cannot_be_converted_here(tmp_path, monkeypa
 @pytest.mark.parametrize(
     ("use", "gigabytes", "config", "fits"),
     [
-        (AS_IS, {"m-Q4_K_M.gguf": 17}, {}, True),
-        (AS_IS, {"m-F16.gguf": 29}, {}, False),
-        (CONVERTED, {"m-F16.gguf": 29}, {}, True),
-        (CONVERTED, {"m-32B-Q4_K_M.gguf": 20}, {}, False),
-        (CONVERTED, {"m.Q8_0.gguf": 75}, {}, False),
-        (CONVERTED, {"F16-00001-of-00002.gguf": 1, "F16-00002-of-00002.gguf": 29}, {}, False),
+        (AS_IS, {"m-F16.gguf": 274}, {}, True),
+        (AS_IS, {"m-F16.gguf": 275}, {}, False),
+        (CONVERTED, {"m-F16.gguf": 275}, {}, True),
+        (CONVERTED, {"m-671B-Q4_K_M.gguf": 400}, {}, False),
+        (CONVERTED, {"m.Q8_0.gguf": 700}, {}, False),
+        (CONVERTED, {"F16-00001-of-00002.gguf": 1, "F16-00002-of-00002.gguf": 275}, {}, False),
         (AS_IS, {f"m-{at:05}-of-00064.gguf": 1 for at in range(64)}, {}, False),
-        (AS_IS, {"m.onnx": 1, "m.onnx_data": 17}, {}, True),
-        (AS_IS, {"m.onnx": 1, "m.onnx_data": 18}, {}, False),
+        (AS_IS, {"m.onnx": 1, "m.onnx_data": 274}, {}, True),
+        (AS_IS, {"m.onnx": 1, "m.onnx_data": 275}, {}, False),
         (AS_IS, {"m.onnx": 3}, {}, False),
-        (AS_IS, {"m.zip": 18}, {}, False),
-        (AS_IS, {"a.safetensors": 28, "b.safetensors": 28}, LLAMA, True),
-        (SizeCheck(precision="int8"), {"a.safetensors": 28, "b.safetensors": 28}, LLAMA, False),
-        (AS_IS, {"a.safetensors": 70, "b.safetensors": 70}, LLAMA, False),
-        (AS_IS, {"model.safetensors": 8}, CLASSIFIER, True),
-        (AS_IS, {"model.safetensors": 9}, CLASSIFIER, False),
+        (AS_IS, {"m.zip": 275}, {}, False),
+        (AS_IS, {"a.safetensors": 70, "b.safetensors": 70}, LLAMA, True),
+        (AS_IS, {"a.safetensors": 250, "b.safetensors": 200}, LLAMA, True),
+        (AS_IS, {"a.safetensors": 260, "b.safetensors": 260}, LLAMA, False),
+        (SizeCheck(precision="float16"), {"a.safetensors": 140, "b.safetensors": 140}, LLAMA, False),
+        (AS_IS, {"model.safetensors": 137}, CLASSIFIER, True),
+        (AS_IS, {"model.safetensors": 138}, CLASSIFIER, False),
         (SizeCheck(is_base=True), {"a.safetensors": 5, "b.safetensors": 4}, LLAMA, False),
     ],
 )
-def test_only_files_that_could_be_published_pass(tmp_path, use, gigabytes, config, fits):
+def test_only_files_that_could_be_published_pass(tmp_path, monkeypatch, use, gigabytes, config, fits):
+    monkeypatch.setattr("psutil.virtual_memory", lambda: SimpleNamespace(total=512 * 10**9))
     (tmp_path / "config.json").write_text(json.dumps(config))
     with nullcontext() if fits else pytest.raises(UsageError, match=r"too large|too many parts"):
         use.check({tmp_path / name: size * 10**9 for name, size in gigabytes.items()}, tmp_path)

@@ -211,6 +211,7 @@ def test_a_model_that_is_too_large_with_the_default_gets_four_bits(
     add_tokenizer(tmp_path)
     main(tmp_path, tmp_path / "small", "int4")
     length = (tmp_path / "small/model.onnx.data").stat().st_size
+    monkeypatch.setattr(language_conversion, "DEFAULT_PRECISION_BYTES_MAX", length)
     monkeypatch.setattr(language_conversion, "BLOB_BYTES_MAX", length)
     with language_conversion.converted(tmp_path) as (_, weights):
         assert weights.bytes == length

@@ -1,0 +1,62 @@
+"""Brings the files of a push to the site: only those that it lacks, and only if all of them fit."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from agent.cli.models.model_files import ModelFile
+from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.output import abridged, clean
+from agent.cli.shared.reporting import note
+from agent.cli.shared.resumable_upload import ask_about_upload
+from agent.foundation.errors import NotFound, OutsideResidency
+from agent.foundation.ids import Digest
+from agent.wire.answers.blobs import StoredBlob
+from agent.wire.answers.publishing import DeploymentPlan
+from agent.wire.limits import OLDER_BLOB_BYTES_MAX
+
+ASKED_FROM_BYTES: Final = 64 << 20
+"""A smaller model is uploaded sooner than the site is asked about its files."""
+
+
+def upload_files(
+    client: AdminClient, files: Sequence[ModelFile], digests: Sequence[Digest], residency: Sequence[str]
+) -> None:
+    """Upload a model's files; raises ``DiskFull`` or ``StoreFault`` before the first byte if they do not fit."""
+    if sum(file.bytes for file in files) >= ASKED_FROM_BYTES:
+        try:
+            missing = _find_missing(client, files, digests, residency)
+        except (NotFound, OutsideResidency):  # the site is older, or the upload will turn to another one
+            missing = files
+        if not client.is_login:  # a login skips stored files itself, and keeps them alive while the others travel
+            files = missing
+    for file in files:
+        file.content.seek(0)
+        client.upload("/1/blobs", file.content, file.bytes, residency)
+
+
+def _find_missing(
+    client: AdminClient, files: Sequence[ModelFile], digests: Sequence[Digest], residency: Sequence[str]
+) -> Sequence[ModelFile]:
+    """Return the files that the site lacks, once it has confirmed that it has room for all of them."""
+    missing, needed_bytes = [], 0
+    for file, digest in zip(files, digests, strict=True):
+        blob = StoredBlob(digest=digest.hex(), bytes=file.bytes)
+        progress = ask_about_upload(client, blob, residency)
+        if not progress.is_stored:
+            missing.append((file, blob))
+            needed_bytes += file.bytes - progress.at
+    if missing:
+        ask_about_upload(client, missing[0][1], residency, room_bytes=needed_bytes)
+    return [file for file, _ in missing]
+
+
+def warn_of_older_sites(files: Sequence[ModelFile], plan: DeploymentPlan) -> Sequence[str]:
+    """Name and return the selected sites whose release refuses one of the files for its size."""
+    if not plan.older or all(file.bytes <= OLDER_BLOB_BYTES_MAX for file in files):
+        return ()
+    note(
+        f"atoll: WARNING: {abridged([*map(clean, plan.older)], NAMES_SHOWN_MAX)} cannot fetch it before an upgrade:"
+        f" releases before 0.6 take files of up to {OLDER_BLOB_BYTES_MAX >> 30} GiB"
+    )
+    return plan.older
