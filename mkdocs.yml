@@ -215,6 +215,7 @@ nav:
           - design/serving.md
           - design/swarm.md
           - design/limits.md
+          - design/differences.md
           - design/placement.md
           - design/streams.md
           - design/trained-models.md

@@ -44,10 +44,12 @@ def _gguf(kind: str, source: Path, file: Path) -> list[str]:
 
 FORMS: dict[str, tuple[str, Prepare]] = {
     "default": ("Hugging Face folder, converted to ONNX with int8 (the default)", partial(_folder, [])),
-    "int4": ("the same with --precision int4", partial(_folder, ["--precision", "int4"])),
-    "fp16": ("the same with --precision fp16", partial(_folder, ["--precision", "fp16"])),
-    "safetensors": ("its safetensors in bfloat16, for transformers", partial(_folder, ["--task", "text-generation"])),
-    **{kind: (f"GGUF, {kind}", partial(_gguf, kind)) for kind in ("BF16", "Q8_0", "Q4_K_M")},
+    "int4": ("Converted with --precision int4", partial(_folder, ["--precision", "int4"])),
+    "fp16": ("Converted with --precision fp16", partial(_folder, ["--precision", "fp16"])),
+    "safetensors": ("Safetensors in bfloat16, run by transformers", partial(_folder, ["--task", "text-generation"])),
+    "BF16": ("GGUF in bfloat16", partial(_gguf, "BF16")),
+    "Q8_0": ("GGUF with 8 bits", partial(_gguf, "Q8_0")),
+    "Q4_K_M": ("GGUF with mostly 4 bits", partial(_gguf, "Q4_K_M")),
 }
 
 
