@@ -22,14 +22,11 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from pathlib import Path
 
 import harness
-import numpy as np
-import onnx
 from daemon_cluster import Daemon, make_founder, running, scratch, token_for, wait_for
+from large_transfers import write_large_model
 from mesh_network import Network, network, run, tool
-from onnx import TensorProto, helper, numpy_helper
 from report import Row, publish, row, show
 
 from agent.simulation.swarm.world import Plan, SwarmWorld
@@ -67,7 +64,7 @@ def main() -> int:
     asked = parser.parse_args()
     tables = {title: measure() for name, (title, measure) in parts.items() if asked.only in (None, name)}
     if asked.print:
-        show(one for rows in tables.values() for one in rows)
+        show(figure for rows in tables.values() for figure in rows)
     else:
         publish("swarm", tables)
     return 0
@@ -108,14 +105,14 @@ def simulated_cases() -> list[Row]:
 # --- real ----------------------------------------------------------------------------------------
 def real_sites() -> list[Row]:
     with limited_sites() as (net, (origin, *others)):
-        model = write_model(origin.folder / "model")
+        model = write_large_model(origin.folder / "model", MODEL_MIB)
         size = model.with_suffix(".data").stat().st_size
         copy_s = PLAIN_SHARE * plain_transfer_s(net, size // PLAIN_SHARE)
         before = sent_bytes(net)
         names = ",".join(site.name for site in others)
         words = ("model", "push", str(model), "--name", "table", "--sites", names, "--config", str(origin.config))
         command = [*origin.within, sys.executable, "-m", "agent", *words]
-        with subprocess.Popen(command, cwd=harness.ROOT, stdout=subprocess.DEVNULL) as push:
+        with subprocess.Popen(command, cwd=harness.ROOT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as push:
             try:
                 began = stored_at([origin], size, 60)
                 ended = stored_at(others, size, 6 * copy_s)
@@ -153,22 +150,6 @@ def plain_transfer_s(net: Network, size: int) -> float:
 def sent_bytes(net: Network) -> list[int]:
     path = "/sys/class/net/eth0/statistics/tx_bytes"
     return [int(run(*net.within(index), "cat", path)) for index in range(SITES + 1)]
-
-
-def write_model(folder: Path) -> Path:
-    """A model that looks up rows in a table of random bytes."""
-    table = np.random.default_rng(1).integers(-(2**31), 2**31, (MODEL_MIB << 10, 256), np.int32)
-    graph = helper.make_graph(
-        [helper.make_node("Gather", ["table", "x"], ["y"])],
-        "table",
-        [helper.make_tensor_value_info("x", TensorProto.INT64, ["n"])],
-        [helper.make_tensor_value_info("y", TensorProto.INT32, ["n", 256])],
-        [numpy_helper.from_array(table, "table")],
-    )
-    folder.mkdir()
-    model = helper.make_model(graph, opset_imports=[helper.make_opsetid("", 17)], ir_version=9)
-    onnx.save(model, folder / "model.onnx", save_as_external_data=True, location="model.data")
-    return folder / "model.onnx"
 
 
 @contextmanager

@@ -98,7 +98,7 @@ class NeedSources(Struct):
     """The fetch goes on, but should get further sources."""
 
     dry_spells: int
-    """How often it has said so since data last came; 0: a source fails, and others may still send."""
+    """How often it has said so since data last came; 0: a source fails or is slow, and data may still come."""
 
 
 class Complete(Struct):

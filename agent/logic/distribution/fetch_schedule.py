@@ -9,8 +9,8 @@ Rules:
   dropped after ``FAILURES_MAX`` failures in a row.
 - When all missing chunks are requested, an idle source is asked for those that are late elsewhere, so that the slowest
   source does not delay the end (endgame mode, Cohen 2003, "Incentives Build Robustness in BitTorrent", section 2.4).
-- When a source fails or no data comes, the fetch asks for further sources. Without data for ``stall_s`` it fails;
-  stored chunks are kept for the next one.
+- When a source fails, no data comes, or its peers are far ahead, the fetch asks for further sources. Without data for
+  ``stall_s`` it fails; stored chunks are kept for the next one.
 
 The driver verifies and stores each chunk before it reports ``ChunksArrived``; the machine holds no data.
 """
@@ -70,7 +70,7 @@ BLIND_SOURCES_MAX: Final = 4
 SHARED_CHUNKS_MIN: Final = 17
 """Blobs up to 4 MiB are fetched from any source: waiting for other readers would take longer."""
 
-ASK_INTERVAL_S_MIN, ASK_INTERVAL_S_MAX = 0.1, 2.0
+ASK_INTERVAL_S_MIN, ASK_INTERVAL_S_MAX = 0.1, 1.0
 """Between questions to a source about its chunks, unless they would cost too much."""
 
 EMPTY_INTERVAL_S_MAX: Final = 8.0
@@ -85,6 +85,10 @@ QUEUE_S, QUEUE_S_MIN = 0.5, 0.05
 
 DRY_S: Final = 3.0
 """Time without data after which further sources are asked for; one second more each time."""
+
+BEHIND_SHARE, BEHIND_ASKS_MAX = 0.2, 6
+"""A fetch to which a peer offers this share of the blob may have slow sources, and asks for another every ``DRY_S``.
+It does so only a few times, because its own link may be the slow one."""
 
 METERED_AFTER_S: Final = 20.0
 """Metered sources take over when no data has come for so long."""
@@ -116,6 +120,7 @@ class Fetch:
         self._lan_stall_s = self._stall_s = stall_s
         self._now = self._began_at = self._data_at = now
         self._dry_at, self._dry_spells = now + DRY_S, 0
+        self._behind_at, self._behind_asks = now + DRY_S, 0
         self._look_at = inf
         """No source needs attention before."""
         self._report_s = ASK_INTERVAL_S_MIN
@@ -189,10 +194,14 @@ class Fetch:
         if len(self._sources) < SOURCES_MAX:
             return True
         unasked = self._missing.unasked_pieces
-        useless = [one for one in self._sources.values() if one.dropped or not (one.in_flight or one.pieces & unasked)]
+        useless = [
+            other
+            for other in self._sources.values()
+            if other.dropped or not (other.in_flight or other.pieces & unasked)
+        ]
         if not useless:
             return False
-        worst = min(useless, key=lambda one: (not one.dropped, one.sent))
+        worst = min(useless, key=lambda other: (not other.dropped, other.sent))
         if not worst.dropped:
             self._drop(worst, "has nothing to give")
         del self._sources[worst.name]
@@ -226,10 +235,18 @@ class Fetch:
         is_settled = source.is_whole and (self._is_small or not source.is_seed)
         source.ask_at = inf if is_settled else self._now + self._ask_interval_s(source, event.report_bytes)
         self._choice.reported(source, self._now)
+        self._check_lag(source)
         self._attend(source)
         for other in self._sources.values():
             if other is not source and not other.in_flight and self._choice.is_rationed(other):
                 self._attend(other)
+
+    def _check_lag(self, source: Source) -> None:
+        if self._is_small or self._now < self._behind_at or self._behind_asks >= BEHIND_ASKS_MAX:
+            return
+        if source.is_peer and source.in_flight and source.pieces.bit_count() > BEHIND_SHARE * self._missing.pieces:
+            self._behind_at, self._behind_asks = self._now + DRY_S, self._behind_asks + 1
+            self._effects.append(NeedSources(0))
 
     def _ask_interval_s(self, source: Source, report_bytes: int) -> float:
         elapsed_s = self._now - self._began_at

@@ -70,7 +70,7 @@ class PieceChoice:
 
     def reported(self, source: Source, now: float) -> None:
         """Note that a source has reported its chunks, and judge its speed."""
-        rates = [one.window.chunks_per_s for one in self._sources if one.sent and one is not source]
+        rates = [other.window.chunks_per_s for other in self._sources if other.sent and other is not source]
         source.is_slow = bool(rates) and source.chunks_per_s(now) * SLOWER_MAX < median(rates)
         self.sources_changed()
 
@@ -93,7 +93,7 @@ class PieceChoice:
             return self._own_or_overdue(source, wanted & unseen, source.part, now, report_s)
         if source.role != "far":
             is_spared = source.part is not None and not unseen and not self._outruns(source, SEED_FASTER_MIN, now)
-            return 0 if is_spared and any(one.in_flight for one in self._sources if one.is_peer) else wanted
+            return 0 if is_spared and any(other.in_flight for other in self._sources if other.is_peer) else wanted
         if self._outruns(source, SLOWER_MAX, now):
             return wanted
         if holdings.has_own_near_seed or (holdings.has_near_seed and not unseen):
@@ -128,12 +128,12 @@ class PieceChoice:
 
     def _outruns(self, source: Source, factor: float, now: float) -> bool:
         """Whether a source is so much faster than the near ones that are sending; True for a chunk that measures it."""
-        sending = [one for one in self._sources if one.role != "far" and one.in_flight and one is not source]
+        sending = [other for other in self._sources if other.role != "far" and other.in_flight and other is not source]
         if not sending:
             return False
         if not source.sent:
-            return not source.in_flight and all(one.sent for one in sending)
-        return source.window.chunks_per_s > factor * sum(one.chunks_per_s(now) for one in sending)
+            return not source.in_flight and all(other.sent for other in sending)
+        return source.window.chunks_per_s > factor * sum(other.chunks_per_s(now) for other in sending)
 
     def _holdings(self) -> _Holdings:
         if self._summed is None:

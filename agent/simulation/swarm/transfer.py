@@ -160,7 +160,7 @@ class Transfer:
         bitmap = self._host.maps.setdefault(self._digest, bytearray(-(-chunks // 8)))
         held = () if is_new else (index for index in range(chunks) if read_bits(bitmap, index, 1))
         self._fetch = Fetch(chunks=chunks, held=held, rng=self._world.rng, now=self._time.now)
-        for added in sorted(self._added.values(), key=lambda one: (one.is_metered, one.source != answered)):
+        for added in sorted(self._added.values(), key=lambda added: (added.is_metered, added.source != answered)):
             self._step(added)
         self._tell_flow()
 

@@ -226,7 +226,9 @@ class SwarmWorld:
         sent, crossed = Counter[Host](), Counter[int]()
         for host in hosts:
             sent.update(host.received)
-            crossed[host.region] += sum(count for one, count in host.received.items() if one.region != host.region)
+            crossed[host.region] += sum(
+                count for sender, count in host.received.items() if sender.region != host.region
+            )
         copy = plan.files * plan.chunks
         return Outcome(
             {number: site.finished_at / plan.copy_s for number, site in survivors.items()},

@@ -178,7 +178,7 @@ class BlobSearch:
         sources = tuple((site, members[site].record.endpoint) for site in chosen)
         metered = frozenset(filter(self._is_metered, chosen))
         return FetchBlob(
-            digest, sources, bytes_max, metered, tuple((one, roles[one]) for one in chosen if one in roles)
+            digest, sources, bytes_max, metered, tuple((site, roles[site]) for site in chosen if site in roles)
         )
 
     def find(
@@ -251,7 +251,8 @@ class BlobSearch:
         else:
             widenings = 0 if self._is_set_flowing(search, now) else dry_spells - 1
             choice = self._choose_in_swarm(digest, search, widenings)
-        fresh = [site for site in choice.neighbors if site not in search.sources][: PARENTS if dry_spells else 1]
+        others = choice.neighbors + self._rng.sample(choice.spares, min(len(choice.spares), SOURCES_MAX))
+        fresh = [site for site in dict.fromkeys(others) if site not in search.sources][: PARENTS if dry_spells else 1]
         added = [*choice.essential, *fresh]
         search.has_tried_holders |= choice.has_seeds
         search.sources = list(dict.fromkeys((*added, *search.sources)))[: 2 * SOURCES_MAX]
@@ -289,12 +290,14 @@ class BlobSearch:
     def _of_same_set(self, search: _Search) -> dict[Digest, _Search]:
         files = search.leads.file_set
         found = self._searches.items()
-        return {digest: one for digest, one in found if one is search or (files and one.leads.file_set == files)}
+        return {
+            digest: other for digest, other in found if other is search or (files and other.leads.file_set == files)
+        }
 
     def _begin_queued(self, search: _Search) -> None:
         """Begin the next searches of the set to which a new or ended one belongs."""
         searches, files = self._of_same_set(search), search.leads.file_set
-        queued = [digest for digest, one in searches.items() if one.is_queued]
+        queued = [digest for digest, other in searches.items() if other.is_queued]
         free = (files.files_at_once if files else 1) - (len(searches) - len(queued))
         for digest in queued[: max(free, 0)]:
             searches[digest].is_queued = False
@@ -302,8 +305,8 @@ class BlobSearch:
 
     def _is_set_flowing(self, search: _Search, now: float) -> bool:
         """Whether another file of the set is arriving, so that the sites in front are just not at this one yet."""
-        others = (one for one in self._of_same_set(search).values() if one is not search)
-        return any(one.is_fetching and one.troubled_at < now - FLOWING_AFTER_S for one in others)
+        others = (other for other in self._of_same_set(search).values() if other is not search)
+        return any(other.is_fetching and other.troubled_at < now - FLOWING_AFTER_S for other in others)
 
     # --- known holders, and the sites in front ---------------------------------------------------
     def _try(self, digest: Digest, search: _Search) -> None:

@@ -3,7 +3,7 @@
 Each site derives the same graph from the order of the sites that want the file, without a message:
 
 - Within a region, the sites form a sparse random graph in which each has as many readers as sources (as in Uber's
-  Kraken). Each also reads one site nearer to the front, so that no group is cut off.
+  Kraken). Each also reads the site before it, so that no group is cut off.
 - The *front* of a region reads the *seeds* there: the sites that have the whole file.
 - In a region without a seed, the first few sites are *entries*. They divide the file among them, and fetch it from
   other regions. Entries and the sites of seeded regions form a second such graph, whose front reads the seeds.
@@ -25,8 +25,9 @@ FRONT: Final = 8
 """Readers of a lone seed. With fewer, slow ones would hold up all; with more, each chunk would leave it later."""
 SEEDS: Final = 4
 """Seeds that a site reads, and readers that a seed gets if there are many seeds."""
-NEIGHBORS: Final = 8
-"""Sources in the graph. With so many, one of them nearly always has something new, even if some are slow or gone."""
+NEIGHBORS: Final = 6
+"""Sources in the graph. With so many, one of them nearly always has something new, even if some are slow or gone.
+With more, a chunk waits longer at each site."""
 ENTRIES: Final = 4
 """Of one region; several, because some may be slow or gone."""
 FAR_NEIGHBORS_MIN: Final = 4
@@ -58,6 +59,8 @@ class Choice:
     roles: dict[SiteId, SourceRole]
     """For those that are not simply near."""
     has_seeds: bool
+    spares: Sequence[SiteId] = ()
+    """The other sites of the region's graph."""
 
 
 def choose_sources(
@@ -103,7 +106,8 @@ def choose_sources(
     essential = [site for site in dict.fromkeys((*seeds, *mates, *far)) if site != me]
     chosen = [*essential, *(site for site in neighbors if site not in essential)]
     partners = [site for site in lines[home] if site == me or site in mates]
-    return Choice(essential, chosen[len(essential) :], roles_of(chosen, me, partners, swarm.regions), bool(seeds))
+    roles, spares = roles_of(chosen, me, partners, swarm.regions), [site for site in near if site not in (me, *chosen)]
+    return Choice(essential, chosen[len(essential) :], roles, bool(seeds), spares)
 
 
 def roles_of(
@@ -126,16 +130,17 @@ def _uploaders(line: list[SiteId], costs: Mapping[SiteId, int]) -> list[SiteId]:
 
 
 def _neighbors(graph: Sequence[SiteId], me: SiteId, count: int, rng: Random) -> list[SiteId]:
-    """Return a site's sources in the graph of these sites: first its parent, then about ``count`` others."""
+    """Return a site's sources in the graph, front first: the site before it, and ``count`` others."""
     size = len(graph)
     if me not in graph:
         return rng.sample(graph, min(size, count))
     if size <= count + 1:
         return [site for site in graph if site != me]
     place, shared = graph.index(me), Random(size)  # noqa: S311 - all sites must draw the same numbers
-    places = [place // NEIGHBORS]
-    for _ in range(count):  # each of these maps is a permutation, so it gives every site one reader
+    places = {max(place - 1, 0)}
+    # Each of these maps is a permutation, so it gives every site one reader. Few sites need more than ``count``.
+    while len(places - {place}) <= count:
         while gcd(factor := shared.randrange(1, size), size) != 1:
             pass
-        places.append((factor * place + shared.randrange(size)) % size)
-    return [graph[at] for at in dict.fromkeys(places) if at != place]
+        places.add((factor * place + shared.randrange(size)) % size)
+    return [graph[at] for at in sorted(places) if at != place]

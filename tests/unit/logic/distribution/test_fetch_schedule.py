@@ -22,6 +22,7 @@ from agent.logic.distribution.fetch_events import (
     SourceAdded,
 )
 from agent.logic.distribution.fetch_schedule import (
+    BEHIND_ASKS_MAX,
     BLIND_SOURCES_MAX,
     DRY_S,
     FAILURES_MAX,
@@ -259,6 +260,17 @@ def test_a_fetch_goes_on_while_bytes_flow_and_asks_for_sources_when_they_stop():
     assert fetch.step(Woke(), 199 + DRY_S) == [NeedSources(1)]
     assert fetch.step(Woke(), fetch.wake_at()) == [NeedSources(2)]
     assert fetch.waits_for == "sources fail"
+
+
+def test_a_fetch_that_lags_behind_a_peer_asks_for_a_few_more_sources():
+    fetch = make(100)
+    fetch.step(SourceAdded("ahead"), 0.0)
+    effects = []
+    for second in range(1, 100):
+        effects += fetch.step(BytesArrived("ahead"), second)
+        effects += fetch.step(AvailabilityReceived("ahead", ones(second)), second)
+        assert NeedSources(0) not in effects or second > 20
+    assert effects.count(NeedSources(0)) == BEHIND_ASKS_MAX
 
 
 def test_it_tells_why_it_waits():
