@@ -25,7 +25,7 @@ from agent.foundation.errors import AtollError, Corruption, DiskFull, OutcomeUnk
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId, short
 from agent.logic.bundles.error_summary import DISK_FULL, Cause, cause_of, summary_of
-from agent.logic.distribution.fetch_events import SourceRole
+from agent.logic.distribution.fetch_events import FetchNotice, SourceRole
 from agent.logic.federation.state import events as job
 from agent.logic.membership.events import SendGossip
 from agent.logic.site.code_permission import NOT_ALLOWED
@@ -41,6 +41,7 @@ from agent.logic.site.site_events_and_effects import (
     CallReceived,
     DocumentsChanged,
     FetchBlob,
+    FetchNoticed,
     GatewayChanged,
     JobEventReceived,
     LoadModel,
@@ -56,7 +57,6 @@ from agent.logic.site.site_events_and_effects import (
     SendReply,
     SiteEffect,
     SiteEvent,
-    SourcesNeeded,
     TrustChanged,
     UnloadModel,
 )
@@ -365,8 +365,8 @@ class EffectRunner:
         """Fetch a blob; ends in ``BlobStored`` or ``BlobFailed``."""
         sources, metered, roles = self._sources_of(effect)
 
-        def need_sources(dry_spells: int) -> None:
-            self._feed(SourcesNeeded(effect.digest, dry_spells))
+        def on_notice(notice: FetchNotice) -> None:
+            self._feed(FetchNoticed(effect.digest, notice))
 
         pause = asyncio.timeout(None)
         arrival = asyncio.create_task(self._report_arrival(effect.digest))
@@ -377,7 +377,7 @@ class EffectRunner:
                 self._blobs.model_space.promise(effect.model_files, effect.model_bytes)
             async with pause:
                 self._fetches[pause] = effect.digest
-                await self._blobs.fetch(effect.digest, sources, effect.bytes_max, metered, roles, need_sources)
+                await self._blobs.fetch(effect.digest, sources, effect.bytes_max, metered, roles, on_notice)
         except (AtollError, OSError) as error:  # a disk error with one blob must not stop the site
             if not pause.expired():
                 self._feed(BlobFailed(effect.digest, str(error)))

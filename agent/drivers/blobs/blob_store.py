@@ -40,7 +40,7 @@ from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, Corruption, NotFound
 from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.foundation.randomness import Rng
-from agent.logic.distribution.fetch_events import SourceRole
+from agent.logic.distribution.fetch_events import FetchNotice, SourceRole
 from agent.logic.distribution.known_bases import KnownBases
 from agent.logic.distribution.manifest import MANIFEST_BYTES_MAX, Manifest, parse
 from agent.logic.distribution.tensor_layout import encode_layout
@@ -359,7 +359,7 @@ class BlobStore:
         bytes_max: int = BLOB_BYTES_MAX,
         metered: Container[str] = (),
         roles: Mapping[str, SourceRole] | None = None,
-        need_sources: Callable[[int], object] | None = None,
+        on_notice: Callable[[FetchNotice], object] | None = None,
     ) -> Path:
         """Fetch the blob from several sources in parallel; return its path when it is complete and durable.
 
@@ -372,7 +372,7 @@ class BlobStore:
             bytes_max: a larger blob is refused before its data is fetched.
             metered: names of the sources that pay for their traffic.
             roles: of the sources that are not simply near, by name.
-            need_sources: called when the fetch should get ``add_sources``; see ``NeedSources``.
+            on_notice: called when the fetch should get ``add_sources``, and when it is nearly done.
 
         Raises:
             Unreachable: the sources lack it or do not answer; the text gives each reason.
@@ -393,7 +393,7 @@ class BlobStore:
             fetch = BlobFetch(PartialFile(self._files, digest), reuse, digest, bytes_max, self._rng)
             self._fetches[digest] = fetch
             fetch.start(partial(self._forget, digest, fetch))
-        fetch.need_sources = need_sources or fetch.need_sources
+        fetch.on_notice = on_notice or fetch.on_notice
         fetch.add(sources, metered, roles)
         await fetch.wait()
         self._note_verified(digest, self._status(digest))

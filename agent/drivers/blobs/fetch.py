@@ -24,6 +24,8 @@ from agent.logic.distribution.fetch_events import (
     FetchEffect,
     FetchEvent,
     FetchFailed,
+    FetchNotice,
+    NearlyDone,
     NeedSources,
     RequestAvailability,
     RequestChunks,
@@ -64,8 +66,7 @@ class BlobFetch:
         self._metered: set[str] = set()
         self._roles: dict[str, SourceRole] = {}
         self._machine: Fetch | None = None
-        self.need_sources: Callable[[int], object] = lambda _: None
-        """Called with the dry spells of each ``NeedSources``."""
+        self.on_notice: Callable[[FetchNotice], object] = lambda _: None
         self._events: asyncio.Queue[FetchEvent | Exception] = asyncio.Queue()
         """Bounded by the running requests and ``SOURCES_MAX``."""
         self._requests: dict[asyncio.Task[None], str] = {}
@@ -285,8 +286,8 @@ class BlobFetch:
                 self._ask_availability(effect.source)
             case Drop():
                 self._drop(effect.source)
-            case NeedSources():
-                self.need_sources(effect.dry_spells)
+            case NeedSources() | NearlyDone():
+                self.on_notice(effect)
             case Complete():
                 return True
             case FetchFailed():

@@ -101,6 +101,10 @@ class NeedSources(Struct):
     """How often it has said so since data last came; 0: a source fails or is slow, and data may still come."""
 
 
+class NearlyDone(Struct):
+    """The last chunks are on their way through the swarm, so links are about to fall idle. Said at most once."""
+
+
 class Complete(Struct):
     """All chunks are stored."""
 
@@ -114,4 +118,6 @@ class FetchFailed(Struct):
 FetchEvent = (
     SourceAdded | AvailabilityReceived | AvailabilityFailed | ChunksArrived | BytesArrived | ChunksFailed | Woke
 )
-FetchEffect = RequestAvailability | RequestChunks | Drop | NeedSources | Complete | FetchFailed
+FetchNotice = NeedSources | NearlyDone
+"""For whoever has chosen the sources."""
+FetchEffect = RequestAvailability | RequestChunks | Drop | FetchNotice | Complete | FetchFailed

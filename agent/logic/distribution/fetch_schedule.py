@@ -34,6 +34,7 @@ from agent.logic.distribution.fetch_events import (
     FetchEffect,
     FetchEvent,
     FetchFailed,
+    NearlyDone,
     NeedSources,
     RequestAvailability,
     RequestChunks,
@@ -90,6 +91,9 @@ BEHIND_SHARE, BEHIND_ASKS_MAX = 0.2, 6
 """A fetch to which a peer offers this share of the blob may have slow sources, and asks for another every ``DRY_S``.
 It does so only a few times, because its own link may be the slow one."""
 
+ENDING_CHUNKS, ENDING_S = 48, 3.0
+"""A chunk takes about the time of so many chunks, or so long, from a seed to the last site."""
+
 METERED_AFTER_S: Final = 20.0
 """Metered sources take over when no data has come for so long."""
 
@@ -121,6 +125,7 @@ class Fetch:
         self._now = self._began_at = self._data_at = now
         self._dry_at, self._dry_spells = now + DRY_S, 0
         self._behind_at, self._behind_asks = now + DRY_S, 0
+        self._may_announce_end = not self._is_small
         self._look_at = inf
         """No source needs attention before."""
         self._report_s = ASK_INTERVAL_S_MIN
@@ -268,6 +273,7 @@ class Fetch:
     def _arrived(self, event: ChunksArrived) -> None:
         if self._missing.stored(event.first, event.count):
             self._data_came()
+            self._check_end()
         if (source := self._sources.get(event.source)) is None:
             return
         if source.failures:
@@ -281,6 +287,13 @@ class Fetch:
         if not source.in_flight and sum(map(self._could_send, self._sources.values())) < BLIND_SOURCES_MAX:
             source.window.open_to(2)  # with few sources, nothing else fills the link while a request travels
         self._attend(source)
+
+    def _check_end(self) -> None:
+        received, elapsed_s = self._missing_at_first - self.missing, self._now - self._began_at
+        is_near = self.missing <= ENDING_CHUNKS or self.missing * elapsed_s <= ENDING_S * received
+        if self._may_announce_end and is_near and received >= self.missing:
+            self._may_announce_end = False
+            self._effects.append(NearlyDone())
 
     def _could_send(self, source: Source) -> bool:
         return not source.dropped and bool(source.in_flight or source.pieces & self._missing.unasked_pieces)

@@ -66,6 +66,7 @@ from agent.logic.site.site_events_and_effects import (
     Discovered,
     DocumentsChanged,
     DrainRequested,
+    FetchNoticed,
     GatewayChanged,
     GatewayViewInUse,
     HomeRelaysChanged,
@@ -92,7 +93,6 @@ from agent.logic.site.site_events_and_effects import (
     SettingsRead,
     SiteEffect,
     SiteEvent,
-    SourcesNeeded,
     StopAnnounced,
     Submitted,
     SyncRequested,
@@ -407,8 +407,8 @@ class Site:
                     self.site_blobs.schedule_rollout_check(now)
                 self._outbox.append(GatewayChanged())
                 self._job_effects(self.site_jobs.blob(event, now), now)
-            case SourcesNeeded(digest, dry_spells):
-                self.site_blobs.search.add_sources(digest, dry_spells, now)
+            case FetchNoticed(digest, notice):
+                self.site_blobs.search.noticed(digest, notice, now)
             case BlobDamaged(digest, is_missing):
                 self.site_blobs.damaged(digest, now, is_missing=is_missing)
             case BlobsFull():

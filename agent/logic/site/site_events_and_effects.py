@@ -11,7 +11,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.logic.catalog.rollout_checks import RequestCounts
-from agent.logic.distribution.fetch_events import SourceRole
+from agent.logic.distribution.fetch_events import FetchNotice, SourceRole
 from agent.logic.federation.state import events as job
 from agent.logic.federation.state.events import JobEvent
 from agent.logic.identity.certificates import Identity
@@ -117,11 +117,11 @@ class BlobArriving(Struct):
     digest: Digest
 
 
-class SourcesNeeded(Struct):
-    """A running fetch should get further sources; see ``NeedSources``."""
+class FetchNoticed(Struct):
+    """A running fetch should get further sources, or is about to end."""
 
     digest: Digest
-    dry_spells: int
+    notice: FetchNotice
 
 
 class BlobDamaged(Struct):
@@ -357,7 +357,7 @@ SiteEvent = (
     | TrustSubmitted
     | TrustFetched
     | BlobArriving
-    | SourcesNeeded
+    | FetchNoticed
     | BlobDamaged
     | BlobsFull
     | CollectRequested

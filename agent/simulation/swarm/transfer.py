@@ -73,11 +73,11 @@ class Transfer:
         host: Host,
         digest: Digest,
         ended: Callable[[bool], None],
-        need: Callable[[int], None],
+        on_notice: Callable[[events.FetchNotice], None],
     ) -> None:
-        """``ended`` is told whether the blob is complete, and ``need`` the dry spells of each ``NeedSources``."""
+        """``ended`` is told whether the blob is complete."""
         self._world, self._time, self._host, self._digest = world, world.time, host, digest
-        self._ended, self._need = ended, need
+        self._ended, self._on_notice = ended, on_notice
         self._added: dict[str, events.SourceAdded] = {}
         self._streams: dict[str, _Stream] = {}
         self._asked = self._refused = 0
@@ -188,8 +188,8 @@ class Transfer:
                 self._call(self._source(name), partial(self._availability_at, name), silent)
             case events.Drop(name):
                 self._close(name)
-            case events.NeedSources(dry_spells):
-                self._time.after(0.0, partial(self._need, dry_spells))
+            case events.NeedSources() | events.NearlyDone():
+                self._time.after(0.0, partial(self._on_notice, effect))
             case events.Complete() | events.FetchFailed():
                 self._end(is_complete=isinstance(effect, events.Complete))
             case _:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.catalog.rollout import in_order
+from agent.logic.distribution.fetch_events import FetchNotice
 from agent.logic.distribution.missing_chunks import ones
 from agent.logic.membership.coordinates import Position
 from agent.logic.site.models.blob_search import BlobSearch, FileSet, LocationHints
@@ -118,14 +119,14 @@ class _Site:
         if isinstance(effect, FetchBlob):
             digest = effect.digest
             assert digest not in self._transfers, "a search runs one fetch at a time"
-            ended, need = partial(self._ended, digest), partial(self._need, digest)
-            self._transfers[digest] = Transfer(self._world.surroundings, self._host, digest, ended, need)
+            ended, noticed = partial(self._ended, digest), partial(self._noticed, digest)
+            self._transfers[digest] = Transfer(self._world.surroundings, self._host, digest, ended, noticed)
             self._transfers[digest].add(effect)
         elif isinstance(effect, AddSources):
             self._transfers[effect.fetch.digest].add(effect.fetch)
 
-    def _need(self, digest: Digest, dry_spells: int) -> None:
-        self._search.add_sources(digest, dry_spells, self._time.now)
+    def _noticed(self, digest: Digest, notice: FetchNotice) -> None:
+        self._search.noticed(digest, notice, self._time.now)
 
     def _ended(self, digest: Digest, is_complete: bool) -> None:  # noqa: FBT001 - a callback
         del self._transfers[digest]

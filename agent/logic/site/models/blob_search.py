@@ -24,7 +24,7 @@ from random import Random
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.distribution.fetch_events import SourceRole
+from agent.logic.distribution.fetch_events import FetchNotice, NeedSources, SourceRole
 from agent.logic.distribution.fetch_schedule import SHARED_CHUNKS_MIN
 from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.member import REACHABLE
@@ -52,9 +52,9 @@ WIDENINGS_MAX = 8
 """More than any cluster needs."""
 DRY_SPELLS_BEFORE_ASKING = 3
 """After so many (about 12 s), a fetch that has tried the known holders looks for unknown ones."""
-FILES_AT_ONCE_MIN, FILES_AT_ONCE_MAX, BYTES_AT_ONCE = 2, 48, 32 << 20
-"""A second file keeps the links busy while the first ends. More large files would only lengthen the queues at every
-source, and need their own connections; small ones need company to hide their round trips."""
+FILES_AT_ONCE_MIN, FILES_AT_ONCE_MAX, BYTES_AT_ONCE = 2, 24, 32 << 20
+"""A second file keeps the links busy while the first waits for a source or the disk. More large files would only
+lengthen the queues at every source; small ones need company to hide their round trips. As many again may be ending."""
 FLOWING_AFTER_S = 5.0
 """A fetch that has neither failed nor run dry for so long is getting data."""
 ASKED_AT_ONCE_MAX = 16
@@ -126,6 +126,8 @@ class _Search:
     is_queued: bool = True
     """It waits for other files of its set."""
     is_fetching: bool = False
+    is_ending: bool = False
+    """Its fetch is nearly done, and leaves its place to the next file."""
     troubled_at: float = -NEVER
     """When its fetch last failed or ran dry."""
     tries: int = 0
@@ -238,11 +240,18 @@ class BlobSearch:
             self._ask_around(digest, search)
         return True
 
-    def add_sources(self, digest: Digest, dry_spells: int, now: float) -> None:
-        """Give further sources to a running fetch; see ``NeedSources``."""
+    def noticed(self, digest: Digest, notice: FetchNotice, now: float) -> None:
+        """Give further sources to a running fetch, or begin the next file of its set."""
         search = self._searches.get(digest)
         if search is None or not search.is_fetching:
             return
+        if isinstance(notice, NeedSources):
+            self._add_sources(digest, search, notice.dry_spells, now)
+        else:
+            search.is_ending = True
+            self._begin_queued(search)
+
+    def _add_sources(self, digest: Digest, search: _Search, dry_spells: int, now: float) -> None:
         if dry_spells:
             search.troubled_at = now
         if self._is_cluster_small(search):
@@ -298,7 +307,9 @@ class BlobSearch:
         """Begin the next searches of the set to which a new or ended one belongs."""
         searches, files = self._of_same_set(search), search.leads.file_set
         queued = [digest for digest, other in searches.items() if other.is_queued]
-        free = (files.files_at_once if files else 1) - (len(searches) - len(queued))
+        at_once = files.files_at_once if files else 1
+        ending = min(sum(other.is_ending for other in searches.values()), at_once)
+        free = at_once + ending - (len(searches) - len(queued))
         for digest in queued[: max(free, 0)]:
             searches[digest].is_queued = False
             self._try(digest, searches[digest])

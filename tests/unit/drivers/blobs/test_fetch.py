@@ -13,6 +13,7 @@ from agent.foundation.errors import Corruption, NotFound, Refused, StoreFault, U
 from agent.foundation.ids import Digest
 from agent.logic.distribution import fetch_schedule, piece_choice
 from agent.logic.distribution.chunk_availability import ChunkAvailability
+from agent.logic.distribution.fetch_events import NeedSources
 from agent.logic.distribution.fetch_schedule import SHARED_CHUNKS_MIN
 from agent.logic.distribution.manifest import build, encode
 from agent.wire.limits import CHUNK_BYTES
@@ -217,11 +218,12 @@ async def test_a_fetch_whose_source_hangs_asks_for_another_and_goes_on(tmp_path,
     source.gate = asyncio.Event()
     store, second, waited_for = sink(tmp_path), FromStore(source.store, "second"), []
 
-    def need_sources(_dry_spells: int) -> None:
+    def on_notice(notice) -> None:
+        assert notice == NeedSources(1)
         waited_for.append(store.progress(digest).waits_for)
         store.add_sources(digest, [second], (), {})
 
-    assert (await store.fetch(digest, [source], need_sources=need_sources)).read_bytes() == DATA
+    assert (await store.fetch(digest, [source], on_notice=on_notice)).read_bytes() == DATA
     assert waited_for == ["sources fail"]
     assert 0 < second.sent < CHUNKS
 

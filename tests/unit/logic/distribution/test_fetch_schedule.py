@@ -16,6 +16,7 @@ from agent.logic.distribution.fetch_events import (
     FetchEffect,
     FetchEvent,
     FetchFailed,
+    FetchNotice,
     NeedSources,
     RequestAvailability,
     RequestChunks,
@@ -407,7 +408,7 @@ def test_it_ends_complete_whatever_one_honest_source_is_mixed_with(seed: int) ->
                 pending.append((now + world.rng.uniform(0.01, 0.3), effect.source, effect))
             elif isinstance(effect, Drop):
                 pending = [entry for entry in pending if entry[1] != effect.source]
-            elif not isinstance(effect, NeedSources):
+            elif not isinstance(effect, FetchNotice):
                 outcome = effect
         if outcome is not None:
             break

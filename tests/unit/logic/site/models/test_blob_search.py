@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from agent.foundation.ids import Digest, SiteId
+from agent.logic.distribution.fetch_events import NearlyDone, NeedSources
 from agent.logic.federation.state.events import FetchBlob
 from agent.logic.site.models.blob_search import SOURCES_MAX, BlobSearch, FileSet, LocationHints, count_begun
 from agent.logic.site.site_events_and_effects import AddSources, BlobStored, CallEnded, PauseFetch, Submitted
@@ -185,6 +186,8 @@ def test_shards_are_fetched_two_at_a_time_in_their_order_and_hold_up_no_other_fi
     assert effects.pop().bytes_max == 1
     for done, shard in enumerate(shards):
         assert [effect.digest for effect in effects] == shards[: done + 2]
+        search.noticed(shard, NearlyDone(), 0.0)
+        assert [effect.digest for effect in effects] == shards[: done + 3]
         search.stored(shard)
 
 
@@ -206,7 +209,7 @@ def test_a_dry_fetch_gets_other_neighbors_and_at_last_the_origin():
     for site in first:
         search._swim.members()[site].state = "dead"
     for dry_spells in (1, 2):
-        search.add_sources(BLOB, dry_spells, 3.0 * dry_spells)
+        search.noticed(BLOB, NeedSources(dry_spells), 3.0 * dry_spells)
     assert all(isinstance(effect, AddSources) for effect in effects)
     neighbors, later = ({site for site, _ in effect.fetch.sources} for effect in effects)
     assert neighbors
