@@ -22,6 +22,7 @@ import contextlib
 import errno
 import os
 import secrets
+import threading
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -239,15 +240,21 @@ class BlobStore:
             NotFound: it is not complete here.
             Corruption: it is damaged; it becomes partial, and a fetch can repair it.
         """
-        await asyncio.to_thread(self._verify, digest)
+        cancelled = threading.Event()
+        try:
+            await asyncio.to_thread(self._verify, digest, cancelled)
+        finally:
+            cancelled.set()  # or the thread would read on for minutes, and a site that stops would wait for it
 
     async def open_checked(self, digest: Digest) -> int:
         """Open the blob for reading, and return the descriptor; checks and errors as ``verified_path``."""
         return os.open(await self.verified_path(digest), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
 
-    def _verify(self, digest: Digest) -> None:
+    def _verify(self, digest: Digest, cancelled: threading.Event) -> None:
         status = self._status(digest)
         for index in range(len(self.fresh_manifest(digest).chunks)):
+            if cancelled.is_set():
+                return
             self.read_chunk(digest, index)
         if not self.is_held(digest):  # the chunks came from a partial file
             raise absent(digest)

@@ -10,8 +10,9 @@ Only manifests, headers and a sample of each tensor are read in the search.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, MutableSet, Sequence
 from contextlib import closing
+from itertools import islice
 from typing import Final
 
 from agent.drivers.blobs.base_files import BaseFiles
@@ -22,16 +23,20 @@ from agent.drivers.system.directory_fsync_and_listing import blobs_in
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest, SiteId, short
 from agent.logic.distribution.base_offer import build_offer, encode_offer
-from agent.logic.distribution.chunk_assembly import assemble, chunks_of, spans_of_equal_chunks
+from agent.logic.distribution.chunk_assembly import assemble, chunks_of, sample_of, spans_of_equal_chunks
 from agent.logic.distribution.known_bases import Base, KnownBases
-from agent.logic.distribution.manifest import Manifest, parse
+from agent.logic.distribution.manifest import CHUNKS_MAX, Manifest, parse
 from agent.logic.distribution.tensor_layout import Layout
 from agent.logic.distribution.tensor_matching import Span, TensorMatches
+from agent.wire.limits import CHUNK_BYTES
 
 BLOBS_SEARCHED_MAX: Final = 256
 """The newest blobs, beside the other versions of the same model."""
-MANIFEST_BYTES_READ_MAX: Final = 32 << 20
-"""Limit for all manifests together: half a second of hashing and decoding."""
+HASHES_READ_MIN, HASHES_READ_PER_CHUNK, HASHES_READ_MAX = 16_384, 256, 3 * CHUNKS_MAX
+"""Limit for all manifests together. For each missing chunk, the search may take about as long as hashing it does: a
+job's many small updates must not each search the large models of a site. At most, three of the largest blobs."""
+SPANS_AT_ONCE: Final = 4096
+"""Of equal chunks, which may be a million."""
 LAYOUT_FROM_BYTES: Final = 1 << 20
 """For less, asking for a layout would take longer than the transfer that it might save."""
 SEARCH_S: Final = 1.0
@@ -58,7 +63,7 @@ class ChunkReuse:
         self._is_cancelled = False
 
     async def store_chunks(
-        self, manifest: Manifest, held: set[int], store: Store, ask_for_layout: Callable[[], Awaitable[Layout]]
+        self, manifest: Manifest, held: MutableSet[int], store: Store, ask_for_layout: Callable[[], Awaitable[Layout]]
     ) -> None:
         """Store the chunks that need not travel, and add them to ``held``; raises only what ``store`` does."""
         before = len(held)
@@ -66,7 +71,7 @@ class ChunkReuse:
             sizes = await asyncio.to_thread(self._list_blobs)
             bases = self._choose_bases(sizes) if _missing_bytes(manifest, held) >= LAYOUT_FROM_BYTES else []
             related = (base.digest for base in bases if base.is_related)
-            searched = dict.fromkeys((*related, *list(sizes)[:BLOBS_SEARCHED_MAX]))
+            searched = {digest: sizes[digest] for digest in (*related, *list(sizes)[:BLOBS_SEARCHED_MAX])}
             await asyncio.to_thread(self._use_equal_chunks, manifest, held, store, searched)
             if bases and len(held) < len(manifest.chunks) and (layout := await ask_for_layout()):
                 await asyncio.to_thread(self._use_tensors, manifest, held, store, layout, bases, sizes)
@@ -100,24 +105,31 @@ class ChunkReuse:
         chosen = self._known.choose(self._digest, large[:BLOBS_SEARCHED_MAX])
         return [base for base in chosen if sizes.get(base.digest, 0) >= LAYOUT_FROM_BYTES]
 
-    def _use_equal_chunks(self, manifest: Manifest, held: set[int], store: Store, blobs: Iterable[Digest]) -> None:
-        bytes_read, wanted = 0, frozenset(manifest.chunks)
-        for other in blobs:
-            if len(held) == len(manifest.chunks) or bytes_read > MANIFEST_BYTES_READ_MAX or self._is_cancelled:
+    def _use_equal_chunks(
+        self, manifest: Manifest, held: MutableSet[int], store: Store, sizes: Mapping[Digest, int]
+    ) -> None:
+        missing = len(manifest.chunks) - len(held)
+        hashes_left = min(HASHES_READ_MIN + HASHES_READ_PER_CHUNK * missing, HASHES_READ_MAX)
+        wanted = sample_of(manifest).keys()
+        for other, size in sizes.items():
+            if len(held) == len(manifest.chunks) or self._is_cancelled:
                 return
+            if (hashes := -(-size // CHUNK_BYTES)) > hashes_left:
+                continue
+            hashes_left -= hashes
             try:
-                encoded = self._files.read_manifest(other)
-                known = parse(other, encoded)
+                known = parse(other, self._files.read_manifest(other))
             except AtollError:  # damaged or removed
                 continue
-            bytes_read += len(encoded)
             if not wanted.isdisjoint(known.chunks):
-                self._assemble(manifest, held, store, spans_of_equal_chunks(manifest, held, other, known))
+                spans = spans_of_equal_chunks(manifest, held, other, known)
+                while some := list(islice(spans, SPANS_AT_ONCE)):
+                    self._assemble(manifest, held, store, some)
 
     def _use_tensors(
         self,
         manifest: Manifest,
-        held: set[int],
+        held: MutableSet[int],
         store: Store,
         layout: Layout,
         bases: Sequence[Base],
@@ -133,11 +145,11 @@ class ChunkReuse:
                 matches.add(base.digest, of_base)
         self._assemble(manifest, held, store, matches.best_spans({base.digest for base in bases if base.is_as_open}))
         self._spans = {
-            base: [span for span in spans if not held.issuperset(chunks_of([span], manifest.chunk_bytes))]
+            base: [span for span in spans if not all(map(held.__contains__, chunks_of([span], manifest.chunk_bytes)))]
             for base, spans in matches.spans_by_base().items()
         }
 
-    def _assemble(self, manifest: Manifest, held: set[int], store: Store, spans: Sequence[Span]) -> None:
+    def _assemble(self, manifest: Manifest, held: MutableSet[int], store: Store, spans: Sequence[Span]) -> None:
         def store_unless_cancelled(index: int, data: bytes) -> bool:
             if self._is_cancelled:
                 raise asyncio.CancelledError
@@ -148,5 +160,5 @@ class ChunkReuse:
                 held.add(index)
 
 
-def _missing_bytes(manifest: Manifest, held: set[int]) -> int:
+def _missing_bytes(manifest: Manifest, held: MutableSet[int]) -> int:
     return (len(manifest.chunks) - len(held)) * manifest.chunk_bytes

@@ -5,6 +5,7 @@ from typing import Protocol, runtime_checkable
 
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.distribution.chunk_availability import ChunkAvailability
+from agent.logic.distribution.chunk_set import ChunkSet
 from agent.logic.distribution.manifest import Manifest
 from agent.wire.internal.transfers import FetchRun, Received, StreamedBlob
 
@@ -88,7 +89,7 @@ class ChunkSink(Protocol):
         """Return the encoded manifest if it is stored already."""
         ...
 
-    def open(self, encoded: bytes, manifest: Manifest) -> set[int]:
+    def open(self, encoded: bytes, manifest: Manifest) -> ChunkSet:
         """Store the manifest; return the chunks that are here."""
         ...
 

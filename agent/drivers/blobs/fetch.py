@@ -16,6 +16,7 @@ from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, U
 from agent.foundation.ids import Digest, short
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import Woke
+from agent.logic.distribution.chunk_set import ChunkSet
 from agent.logic.distribution.fetch_events import (
     AvailabilityFailed,
     AvailabilityReceived,
@@ -234,7 +235,7 @@ class BlobFetch:
         return encoded
 
     # --- what is here already --------------------------------------------------------------------
-    async def _reuse_chunks(self, manifest: Manifest, held: set[int]) -> None:
+    async def _reuse_chunks(self, manifest: Manifest, held: ChunkSet) -> None:
         """Store the chunks that other blobs have, and add them to ``held``. That may take minutes, and is progress."""
 
         def stored_bytes() -> int:
@@ -262,7 +263,7 @@ class BlobFetch:
         return ()
 
     # --- the chunks ------------------------------------------------------------------------------
-    async def _chunks(self, manifest: Manifest, held: set[int], slowest: SlowestLink) -> None:
+    async def _chunks(self, manifest: Manifest, held: ChunkSet, slowest: SlowestLink) -> None:
         loop = asyncio.get_running_loop()
         machine = self._machine = Fetch(chunks=len(manifest.chunks), held=held, rng=self._rng, now=loop.time())
         effects = machine.step(Woke(), loop.time())

@@ -10,7 +10,7 @@ import os
 import secrets
 import stat
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
 from typing import BinaryIO
@@ -22,6 +22,7 @@ from agent.drivers.system.disk_errors import as_store_fault, fault_of
 from agent.drivers.system.state_files import BY_UMASK, replace_file
 from agent.foundation.errors import Corruption, NotFound, Refused, StoreFault
 from agent.foundation.ids import ID_BYTES, Digest, short
+from agent.logic.distribution.chunk_set import ChunkSet
 from agent.logic.distribution.manifest import MANIFEST_BYTES_MAX, Manifest, ManifestBuilder, build, digest_of, encode
 from agent.wire.internal.transfers import StreamedBlob
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES
@@ -235,25 +236,25 @@ class PartialFile:
         except (NotFound, Corruption):
             return None
 
-    def open(self, encoded: bytes, manifest: Manifest) -> set[int]:
+    def open(self, encoded: bytes, manifest: Manifest) -> ChunkSet:
         """Store the manifest and open the partial file; return the chunks that it has."""
         with as_store_fault(f"blob {short(self._digest)} cannot be fetched"):
             self._files.make_folders()
             self._files.keep_manifest(self._digest, encoded)
             with self._lock:
                 if self._is_closed:  # cancelled before it began
-                    return set()
+                    return ChunkSet(len(manifest.chunks))
                 self._files.room.take(self._path.name, manifest.bytes)
                 descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
                 self._file = os.fdopen(descriptor, "r+b", 0)
                 self._file.truncate(manifest.bytes)
-                held = set(_intact_chunks(self._file, manifest))
+                held = ChunkSet(len(manifest.chunks), _intact_chunks(self._file, manifest, lambda: self._is_closed))
                 self._map = self._files.map_path(self._digest).open("wb", 0)
-                self._bits = bytearray(-(-len(manifest.chunks) // 8))
-                for index in held:
-                    self._bits[index // 8] |= 1 << index % 8
+                self._bits = held.bitmap.copy()
                 _write_all(self._map, self._bits)
-        lacking = sum(manifest.length(i) for i in range(len(manifest.chunks)) if i not in held)
+                if self._is_closed:  # the file may have more than was found, so it must not be discarded
+                    return held
+        lacking = manifest.bytes - sum(map(manifest.length, held))
         try:
             self._files.room.require_free(lacking)
         except StoreFault:
@@ -320,8 +321,8 @@ class PartialFile:
 
     def close(self) -> None:
         """Close the file after running writes."""
+        self._is_closed = True  # ends ``open``, which would hold the lock while it reads up to 256 GiB
         with self._lock:
-            self._is_closed = True
             if self._file is not None:
                 self._file.close()
                 self._file = None
@@ -367,11 +368,13 @@ def file_chunks(path: Path, wanted: range | None = None) -> Iterator[bytes]:
             yield chunk
 
 
-def _intact_chunks(file: BinaryIO, manifest: Manifest) -> Iterator[int]:
+def _intact_chunks(file: BinaryIO, manifest: Manifest, is_cancelled: Callable[[], bool]) -> Iterator[int]:
     """Yield the chunks of a partial file that match the manifest; holes are skipped without reading."""
     descriptor = file.fileno()
     data_from = 0
     for index in range(len(manifest.chunks)):
+        if is_cancelled():
+            return
         start, length = manifest.offset(index), manifest.length(index)
         if data_from < start:
             try:

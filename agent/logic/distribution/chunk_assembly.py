@@ -2,11 +2,12 @@
 
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterator, Sequence
+from itertools import groupby
 from typing import Final
 
 from agent.foundation.ids import Digest
 from agent.logic.distribution.manifest import Manifest
-from agent.logic.distribution.tensor_matching import Span, joined
+from agent.logic.distribution.tensor_matching import Span
 
 PADDING_BYTES_MAX: Final = 64 << 10
 """Bytes of a chunk that no span covers are taken for zeros up to this many: ONNX aligns large tensors to 64 KiB."""
@@ -14,16 +15,44 @@ FREE_MISSES: Final = 8
 CHUNKS_PER_MISS: Final = 32
 """A tensor whose sample differs may still have unchanged rows. So many of its chunks pay for one wrong try, and each
 right one pays for another. A model that has changed everywhere thus costs 3 % more hashing."""
+HASHES_INDEXED_MAX: Final = 32_768
+"""Hashes of a manifest that are kept in a table (5 MiB). Of a blob above 8 GiB that is only every n-th, so equal chunks
+may be overlooked unless they are at least n in a row: 8 MiB in the largest blob."""
 
 
-def spans_of_equal_chunks(manifest: Manifest, held: Container[int], base: Digest, known: Manifest) -> list[Span]:
-    """Return where a base with the manifest ``known`` has chunks that are not ``held``; this needs no layout."""
-    places = {chunk: index for index, chunk in enumerate(known.chunks)}
-    return joined(
-        Span(manifest.offset(index), manifest.length(index), base, known.offset(places[chunk]), is_same=True)
-        for index, chunk in enumerate(manifest.chunks)
-        if chunk in places and index not in held
-    )
+def sample_of(manifest: Manifest) -> dict[bytes, int]:
+    """Return the hashes by which a blob's chunks are recognized in others, each with its index."""
+    count = len(manifest.chunks)
+    return {manifest.chunks[index]: index for index in range(0, count, -(-count // HASHES_INDEXED_MAX) or 1)}
+
+
+def spans_of_equal_chunks(manifest: Manifest, held: Container[int], base: Digest, known: Manifest) -> Iterator[Span]:
+    """Yield where a base with the manifest ``known`` has chunks that are not ``held``; this needs no layout."""
+    for run, shift in _equal_runs(manifest, known):
+        last = run.start - 1
+        for is_held, part in groupby(run, held.__contains__):
+            first, last = last + 1, max(part)
+            if not is_held:
+                length = manifest.offset(last) + manifest.length(last) - manifest.offset(first)
+                yield Span(manifest.offset(first), length, base, known.offset(first + shift), is_same=True)
+
+
+def _equal_runs(manifest: Manifest, known: Manifest) -> Iterator[tuple[range, int]]:
+    """Yield runs of chunks in order, each with how many places later ``known`` has it."""
+    places, new, old = sample_of(known), manifest.chunks, known.chunks
+    new_count, old_count = len(new), len(old)
+    done = index = 0
+    while index < new_count:
+        if (place := places.get(new[index])) is None:
+            index += 1
+            continue
+        first, stop, shift = index, index + 1, place - index
+        while first > max(done, -shift) and new[first - 1] == old[first - 1 + shift]:
+            first -= 1
+        while stop < min(new_count, old_count - shift) and new[stop] == old[stop + shift]:
+            stop += 1
+        yield range(first, stop), shift
+        done = index = stop
 
 
 def assemble(

@@ -7,6 +7,8 @@ bit each. It looks at single chunks only inside the chosen pieces, in bitmaps as
 from collections.abc import Iterable
 from typing import Final
 
+from agent.logic.distribution.chunk_set import ChunkSet
+
 PIECES_MAX: Final = 4096
 """A set of pieces has 512 bytes, and up to 1 GiB each chunk is a piece."""
 
@@ -48,9 +50,7 @@ class MissingChunks:
         """Whole bytes of a bitmap, if more than one chunk."""
         self.pieces = -(-chunks // self.piece_chunks)
         self.all_pieces = ones(self.pieces)
-        self._missing = self.bitmap_of(self.all_chunks)
-        for index in held:
-            self._missing[index >> 3] &= ~(1 << (index & 7))
+        self._missing = self.bitmap_of(self.all_chunks & ~int.from_bytes(ChunkSet(chunks, held).bitmap, "little"))
         self._unasked = self._missing.copy()
         self.count = int.from_bytes(self._missing, "little").bit_count()
         self.unasked_pieces = self.pieces_among(self.all_chunks)

@@ -185,8 +185,15 @@ async def test_no_more_is_looked_at_than_the_bounds_say(sites, monkeypatch):
     assert await sites.fetch(of_chunks(0, 1)) == [0]
     await sites.here.remove(sites.new)
     monkeypatch.setattr(chunk_reuse, "BLOBS_SEARCHED_MAX", 9)
-    monkeypatch.setattr(chunk_reuse, "MANIFEST_BYTES_READ_MAX", 1)
+    monkeypatch.setattr(chunk_reuse, "HASHES_READ_MAX", 1)
     assert await sites.fetch(of_chunks(0, 1)) == [0]
+
+
+async def test_a_small_blob_does_not_search_the_manifest_of_a_huge_one(sites):
+    await sites.have(of_chunks(0))
+    huge = await sites.have(of_chunks(1))
+    os.truncate(sites.here.path(huge), 100 << 30)
+    assert await sites.fetch(of_chunks(0, 1)) == [1]
 
 
 async def test_other_versions_are_searched_when_the_time_for_other_blobs_is_over(sites, monkeypatch):
@@ -226,6 +233,30 @@ async def test_copying_counts_as_progress_and_ends_with_the_fetch(sites, monkeyp
     go_on.set()
     await loop.shutdown_default_executor()
     assert len(written) == 2
+
+
+@pytest.mark.parametrize("is_partial", [False, True])
+async def test_reading_what_is_here_ends_with_the_check_or_the_fetch(sites, monkeypatch, is_partial):
+    digest, read, pread = await sites.have(of_chunks(0, 1, 2, 3)), [], os.pread
+    loop, waits, go_on = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
+
+    def slow_read(*arguments):
+        read.append(arguments)
+        loop.call_soon_threadsafe(waits.set)
+        go_on.wait(30)
+        return pread(*arguments)
+
+    if is_partial:
+        sites.here.demote(digest)
+    monkeypatch.setattr(os, "pread", slow_read)
+    task = asyncio.create_task(sites.here.fetch(digest, []) if is_partial else sites.here.check(digest))
+    await waits.wait()
+    task.cancel()
+    await asyncio.wait([task], timeout=0.5)
+    go_on.set()
+    await asyncio.wait([task])
+    await loop.shutdown_default_executor()
+    assert len(read) == 1
 
 
 async def test_layouts_go_with_their_blobs(sites):

@@ -1,6 +1,8 @@
+import tracemalloc
 from random import Random
 
-from agent.logic.distribution.chunk_assembly import CHUNKS_PER_MISS, FREE_MISSES, assemble
+from agent.logic.distribution import chunk_assembly
+from agent.logic.distribution.chunk_assembly import CHUNKS_PER_MISS, FREE_MISSES, assemble, spans_of_equal_chunks
 from agent.logic.distribution.manifest import build
 from agent.logic.distribution.tensor_matching import Span
 
@@ -35,3 +37,16 @@ def test_the_unchanged_rows_of_a_changed_tensor_are_found():
     new = Random(2).randbytes(100 * CHUNK) + OLD[100 * CHUNK + 5 :]
     found, _ = run(new, [Span(0, len(new), "old", 5)])
     assert set(found) >= set(range(100 + CHUNKS_PER_MISS, 640))
+
+
+def test_equal_chunks_of_a_large_base_are_found_with_a_small_table(monkeypatch):
+    monkeypatch.setattr(chunk_assembly, "HASHES_INDEXED_MAX", 20)
+    new = bytes(3 * CHUNK) + OLD[301 * CHUNK :] + OLD[: 70 * CHUNK] + b"x"
+    manifest, known = build([new], CHUNK), build([OLD], CHUNK)
+    tracemalloc.start()
+    spans = list(spans_of_equal_chunks(manifest, {10}, "old", known))
+    _, peak_bytes = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    in_chunks = [(span.start / CHUNK, span.length / CHUNK, span.base_start / CHUNK) for span in spans]
+    assert in_chunks == [(3, 7, 301), (11, 331, 309), (342, 70, 0)]
+    assert peak_bytes < 32 * len(known.chunks)
