@@ -1,7 +1,7 @@
 """One large model from one site to another: CPU time, use of a long link, and small requests meanwhile.
 
 Run: make bench-transfers       (or: python benchmarks/bench_transfers.py [cpu] [link] [requests] [--quick])
-Needs root, and 8 GB of disk. Each part takes one to two minutes.
+Needs root, and 10 GB of disk. Each part takes one to two minutes.
 
 Both are real sites with default settings, in network namespaces whose TCP buffers have Debian 12's default limits.
 The model's weights are random bytes, which cannot be compressed.
@@ -144,15 +144,23 @@ def _plain_copy_cpu_s(site: NetworkSite, file: Path) -> float:
 
 # --- a long link ---------------------------------------------------------------------------------
 def _link(*, is_quick: bool) -> list[Row]:
-    mib = 500 if is_quick else 2000
+    mib = 500 if is_quick else 3000
     with _two_sites(MEGABITS_PER_S, ROUND_TRIP_S) as (hub, tower):
         blob = push(hub, write_large_model(hub.folder / "table", mib), tower)
         began = time.monotonic()
+        while not stored_chunks(tower, blob):
+            assert time.monotonic() < began + 60, "no chunk arrives"
+            time.sleep(POLL_S)
+        first_s = time.monotonic() - began
         _wait_for_file(blob_path(tower, blob))
         took_s = time.monotonic() - began
     what = f"{mib:,} MiB over {MEGABITS_PER_S} Mbit/s with a round trip of {1000 * ROUND_TRIP_S:.0f} ms"
     share = 100 * mib * MIB * 8 / took_s / (MEGABITS_PER_S * 1e6)
-    return [row(f"{what}: share of the link", share, "%", 90, is_least=True), row(f"{what}: time", took_s, "s")]
+    return [
+        row(f"{what}: share of the link", share, "%", 90, is_least=True),
+        row(f"{what}: time", took_s, "s"),
+        row(f"{what}: until the first chunk", first_s, "s"),
+    ]
 
 
 # --- small requests ------------------------------------------------------------------------------

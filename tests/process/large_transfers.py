@@ -63,5 +63,5 @@ def transfer_processes(site: Daemon) -> list[psutil.Process]:
 
 
 def count_streams(site: Daemon) -> int:
-    """Streams that the site sends or receives now."""
-    return sum(len(process.net_connections("tcp")) for process in transfer_processes(site))
+    """Streams that the site sends or receives now; each is a thread."""
+    return sum(process.num_threads() - 1 for process in transfer_processes(site))

@@ -193,10 +193,12 @@ class IncomingBlob:
             if self._is_closed:  # cancelled meanwhile
                 return
             self._files.room.take(self._path.name, self._manifest.bytes + len(piece))
-            _write_all(self._file, piece)
-            if self._manifest.bytes % WRITE_BACK_BYTES + len(piece) >= WRITE_BACK_BYTES:
+            view = memoryview(piece)
+            for at in range(0, len(view), CHUNK_BYTES):  # so much stays in the processor's cache for both uses
+                _write_all(self._file, view[at : at + CHUNK_BYTES])
+                self._manifest.add(view[at : at + CHUNK_BYTES])
+            if self._manifest.bytes % WRITE_BACK_BYTES < len(piece):
                 linux_calls.start_write_back(self._file.fileno())
-            self._manifest.add(piece)
 
     def publish(self) -> Digest:
         """Flush and rename the file; return the blob's digest."""
