@@ -119,7 +119,7 @@ class Fetch:
         self._sources: dict[str, Source] = {}
         self._liars: set[str] = set()
         """At most one for each ``SourceAdded``."""
-        self._choice = PieceChoice(self._missing, self._sources.values(), rng)
+        self._choice = PieceChoice(self._missing, self._sources.values(), rng, now)
         self._effects: list[FetchEffect] = []
         self._lan_stall_s = self._stall_s = stall_s
         self._now = self._began_at = self._data_at = now

@@ -23,6 +23,9 @@ from agent.logic.distribution.missing_chunks import MissingChunks
 PATIENCE_S: Final = 0.5
 """Least time that other sites get for their parts. The delays of a chunk and of its report are added."""
 
+FIRST_CHUNK_S: Final = 1.0
+"""While no peer has a chunk, a seed's other readers are waited for only so long after the fetch's beginning."""
+
 METERED_AFTER_FAILURES: Final = 2
 """A source that has failed so often in a row is not counted on, so metered and far ones take over."""
 
@@ -46,6 +49,7 @@ class _Holdings:
     """Element ``k``: the pieces that more than ``k`` peers have; the last is empty."""
     at_near_peers: int = 0
     has_peers: bool = False
+    has_peer_with_chunks: bool = False
     has_near_seed: bool = False
     has_own_near_seed: bool = False
     """A near seed has no other readers."""
@@ -58,10 +62,11 @@ class _Holdings:
 class PieceChoice:
     """The choice of one fetch."""
 
-    def __init__(self, missing: MissingChunks, sources: Collection[Source], rng: Rng) -> None:
+    def __init__(self, missing: MissingChunks, sources: Collection[Source], rng: Rng, now: float) -> None:
         """``sources`` is a live view."""
         self._missing, self._sources, self._rng = missing, sources, rng
         self._missing_at_first = missing.count
+        self._peers_due_at = now + FIRST_CHUNK_S
         self._summed: _Holdings | None = None
 
     def sources_changed(self) -> None:
@@ -90,6 +95,10 @@ class PieceChoice:
         holdings = self._holdings()
         unseen = self._missing.unasked_pieces & ~holdings.held_by[0]
         if source.part is not None and holdings.has_peers and unseen:
+            if not holdings.has_peer_with_chunks:
+                if now >= self._peers_due_at:
+                    return wanted & source.part or wanted
+                source.look_at = min(source.look_at, self._peers_due_at)
             return self._own_or_overdue(source, wanted & unseen, source.part, now, report_s)
         if source.role != "far":
             is_spared = source.part is not None and not unseen and not self._outruns(source, SEED_FASTER_MIN, now)
@@ -154,6 +163,7 @@ class PieceChoice:
         for source in working:
             found.anywhere |= source.pieces
             found.has_peers |= not source.is_seed
+            found.has_peer_with_chunks |= source.is_peer and not source.is_empty
             if source.role == "far" or source.is_slow:
                 continue
             if source.is_seed:

@@ -233,6 +233,7 @@ async def test_sites_that_fetch_at_once_serve_each_other(tmp_path: Path, monkeyp
     # A busy machine would look like peers that send nothing, and all would turn to the origin.
     monkeypatch.setattr(fetch_schedule, "DRY_S", 3600.0)
     monkeypatch.setattr(piece_choice, "PATIENCE_S", 3600.0)
+    monkeypatch.setattr(piece_choice, "FIRST_CHUNK_S", 3600.0)
     there = BlobStore(tmp_path / "origin")
     chunks = 2 * SHARED_CHUNKS_MIN
     digest = await there.put_bytes(b"".join(bytes([n]) * CHUNK_BYTES for n in range(chunks)))

@@ -225,6 +225,16 @@ def test_each_reader_of_a_seed_takes_its_part_and_then_what_the_others_leave(pla
     assert fetch.is_over
 
 
+def test_peers_that_get_nothing_are_waited_for_only_in_the_first_second():
+    fetch = make(40)
+    ((_, index),) = requests(fetch.step(SourceAdded("peer"), 0.0))
+    fetch.step(ChunksFailed("peer", index, 1, "missing"), 0.0)
+    fetch.step(AvailabilityReceived("peer", 0), 0.0)
+    effects = fetch.step(SourceAdded("origin"), 0.0)
+    drain(fetch, effects + fetch.step(AvailabilityReceived("origin", ones(40), readers=4, place=1), 1.0), 1.0)
+    assert fetch.is_over
+
+
 def test_a_reader_without_peers_waits_for_nobody():
     fetch = make(40)
     effects = fetch.step(SourceAdded("origin"), 0.0)
