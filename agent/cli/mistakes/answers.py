@@ -1,6 +1,7 @@
 """Answers a mistake with the result that the user wanted, or with the command for it.
 
-Rule: only a command that changes nothing runs in place of the typed one, and never after a guess.
+Rule: only a command that changes nothing runs in place of the typed one, never after a guess, and never for
+a script that asks for JSON.
 """
 
 import argparse
@@ -47,7 +48,8 @@ def answer_wrong_usage(typed: Sequence[str], complaint: str) -> argparse.Namespa
         sys.stderr.write(complaint)
         raise SystemExit(WRONG_USAGE)
     first, *others = suggestions
-    if first.is_certain and not (others or first.purpose) and _changes_nothing(first.words):
+    is_clear = first.is_certain and not (others or first.purpose)
+    if is_clear and "--json" not in (*common, *first.words) and _changes_nothing(first.words):
         print(f"atoll: running `{_write(first, common)}`", file=sys.stderr)
         return parser.parse([*common, *first.words])
     error = next((found[0] for found in re.finditer(r"(?ms)^atoll[a-z -]*: error: .*", complaint)), complaint)
@@ -59,7 +61,7 @@ def answer_wrong_usage(typed: Sequence[str], complaint: str) -> argparse.Namespa
 
 def explain_unknown_name(error: NotFound, args: argparse.Namespace, typed: Sequence[str]) -> NotFound:
     """Return the error with the command that was meant, if a model or a site has nearly the name that was not found."""
-    if getattr(args, "url", None):  # it may be another site than the one that could be asked
+    if args.json or getattr(args, "url", None):  # a URL may be another site than the one that could be asked
         return error
     common, words = parser.split_common_options(typed)
     known = KnownNames(args)

@@ -40,6 +40,7 @@ def match_habit(typed: Sequence[str], known: KnownNames) -> list[Meant]:
 
 def _fill(command: str, values: dict[str, str], rest: Sequence[str]) -> Meant:
     line, _, purpose = command.partition("  # ")
+    purpose = purpose or values.get("doubt", "")
     words = [word.format(**values) for word in line.split()[1:]]
     if words[-1] != _INPUTS:
         return Meant(words, purpose, rest)
@@ -78,7 +79,10 @@ def _read_model(word: str, known: KnownNames, *, may_take_text: bool) -> dict[st
     model, version = found
     if not may_take_text and (version.kind not in KINDS or KINDS[version.kind].takes_text):
         return None
-    return {"model": model, "model_version": f"{version.name}:{version.version}"}
+    values = {"model": model, "model_version": f"{version.name}:{version.version}"}
+    if "/" in word:  # another owner's repository, or another folder's file, gives the same name
+        values["doubt"] = "it has this name, but may come from elsewhere"
+    return values
 
 
 def _find_source(word: str) -> str:

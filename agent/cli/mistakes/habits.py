@@ -45,7 +45,7 @@ HABITS: Final[dict[str, tuple[str, ...]]] = {
     "get deployments|deploy": ("atoll get deployment",),
     "info|ip|whoami|cluster-info": ("atoll status",),
     "netcheck": ("atoll doctor",),
-    "ping NAME": ("atoll members --find {name}",),
+    "ping NAME": ("atoll members --find {name}  # shows whether the site responds",),
     # One model or site
     f"{_SHOW}|status MODEL": ("atoll model status {model}",),
     f"{_SHOW} SITE": ("atoll status {site}",),

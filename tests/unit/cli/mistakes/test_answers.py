@@ -1,5 +1,6 @@
 """``agent.cli.mistakes``: what users of other programs type, and what they get."""
 
+import json
 import re
 import shlex
 from pathlib import Path
@@ -48,7 +49,7 @@ def type_in(atoll, canned, monkeypatch, tmp_path):
     ("typed", "meant"),
     [
         ("list", "model list"),
-        ("ls --json", "--json model list"),
+        ("ls", "model list"),
         ("models", "model list"),
         ("images -a", "model list"),
         ("job ls", "job list"),
@@ -58,13 +59,11 @@ def type_in(atoll, canned, monkeypatch, tmp_path):
         ("show smollm2:latest", "model status SmolLM2"),
         ("inspect berlin", "status berlin"),
         ("describe node Berlin", "status berlin"),
-        ("status -o json", "status --json"),
         ("STATUS Berlin", "status berlin"),
         ("logs -f --tail=5", "logs --follow --lines 5"),
         ("-v", "version"),
         ("run smollm2", "chat SmolLM2"),
         ("run -it --rm llama3.2:3b 'Why so?'", "chat llama3.2-3b 'Why so?'"),
-        ("chat hf:HuggingFaceTB/SmolLM2", "chat SmolLM2"),
     ],
 )
 def test_a_command_that_changes_nothing_is_run(type_in, typed, meant):
@@ -92,6 +91,11 @@ def test_a_command_that_changes_nothing_is_run(type_in, typed, meant):
         ("model push m.onnx scan", ["model push m.onnx --name scan"]),
         ("model psuh m.onnx --sites Paris,rome --no-wiat", ["model push m.onnx --sites paris,rome --no-wait"]),
         ("stauts", ["status"]),
+        ("ls --json", ["--json model list"]),
+        ("status Berlin --json", ["--json status berlin"]),
+        ("status -o json", ["status --json"]),
+        ("chat hf:another-owner/SmolLM2 hello", ["chat SmolLM2 hello"]),
+        ("ping rome", ["members --find rome"]),
         ("members --regoin north", ["members --region north"]),
         ("ask scan 'x=a b'", ["infer scan 'x=a b'"]),
         ("jion SECRET", []),
@@ -121,6 +125,12 @@ def test_a_change_or_a_guess_is_only_suggested(type_in, typed, meant):
 )
 def test_a_name_that_is_not_found_is_answered_with_the_command(type_in, typed, meant):
     assert type_in(typed) == (1, meant, [])
+
+
+@pytest.mark.usefixtures("type_in")
+def test_an_error_in_json_stays_that_of_the_command(atoll):
+    found = atoll("infer", "SCAN", "x=1", "--json")
+    assert (found.code, json.loads(found.err)["error"]["mend"]) == (1, "see the list")
 
 
 def test_without_a_site_the_suggestions_need_none(bare, tmp_path):
