@@ -123,10 +123,13 @@ def list_category_candidates(booster: Any, names: Mapping[int, str], listed: Col
     if len(listed) != len(booster.pandas_categorical or ()) or not listed or not names.keys() >= {*listed}:
         return ()
     rivals = _find_rivals(booster, listed)
-    if not _find_other_places(booster, sorted(listed), rivals)[0]:
+    other_places, is_as_good = _find_other_places(booster, sorted(listed), rivals)
+    if not other_places:
         return ()
-    splits = booster.feature_importance()  # without any, a column's values show no wrong answer
-    highest = {at: last if splits[at] else None for at, last in rivals.items()} | dict.fromkeys(listed)
+    # Only a column with a highest value can get a row refused. Beside a better fit, such a row more likely has two new
+    # values. And without splits, a column's values show no wrong answer.
+    splits = booster.feature_importance()
+    highest = {at: last if is_as_good and splits[at] else None for at, last in rivals.items()} | dict.fromkeys(listed)
     return tuple((column_name(names[at]), highest[at]) for at in sorted(highest.keys() & names.keys()))
 
 

@@ -55,6 +55,13 @@ def test_only_a_row_that_contradicts_the_push_in_two_cells_is_refused():
     assert push(model, categories={"channel": STARS}).ask(ORDERED)
 
 
+def test_new_values_are_answered_if_the_other_column_fits_the_list_worse():
+    stores = np.arange(300) % 20
+    model = fit(pd.DataFrame({"store": pd.Categorical(stores + 1), "children": SECOND}))
+    new = pd.DataFrame({"store": pd.Categorical([21, 3]), "children": [3, 1]})
+    assert ask_values(push(model), new) == pytest.approx(model.predict(new), rel=1e-5)
+
+
 def test_rows_in_csv_leave_the_warning(tmp_path):
     ORDERED.to_csv(tmp_path / "rows.csv", index=False)
     model = fit(ORDERED, categorical_feature=["channel"])
