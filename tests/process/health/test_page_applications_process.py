@@ -98,7 +98,7 @@ async def test_a_new_user_creates_an_application_with_a_quota_with_the_keyboard(
     await shows(browser, "3 of 3, used up")
     await browser.until("document.querySelector('.tiles')?.textContent.includes('requests3Over a limit1')")
     await check_both_widths(browser, "applications-one")
-    await browser.run("location.hash = '#/applications'")
+    await browser.run("location.hash = '#/limits'")  # a bookmark of release 0.5
     await browser.until("document.querySelector('td .meter')?.innerText.includes('3 of 3')")
     await check_both_widths(browser, "applications-all")
 

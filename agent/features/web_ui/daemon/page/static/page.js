@@ -34,6 +34,7 @@ import { fillMenu, markCurrent, markUnused } from "./menu.js";
 
 const ROLES = { admin: "", reviewer: "reviewer ", viewer: "read-only ", labeller: "labeller " };
 const NO_EVENTS = { close() {}, follow() {}, refreshAll() {} }; // for labellers, who may not learn what changes in the cluster
+const FORMER_NAMES = new Map([["limits", "applications"]]); // of views, for bookmarks
 const MESSAGE_MS = 8_000;
 const RETRY_MS = 3_000;
 
@@ -210,7 +211,8 @@ async function loadView({ name, title, module }) {
 }
 
 function address() {
-  const [name, ...rest] = location.hash.replace(/^#\//, "").split("/");
+  const [given, ...rest] = location.hash.replace(/^#\//, "").split("/");
+  const name = FORMER_NAMES.get(given) ?? given;
   const known = views.some((one) => one.name === name) ? name : views[0].name;
   let item = rest.join("/");
   try {
