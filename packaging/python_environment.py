@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import sys
 import tomllib
+import zipfile
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -129,7 +130,13 @@ def build_wheel(folder: Path) -> Path:
     constraints = f"--build-constraint={ROOT}/constraints.txt"
     options = ("--quiet", "--wheel", "--no-create-gitignore", f"--python={sys.executable}", f"--out-dir={folder}")
     _run(sys.executable, "-m", "uv", "build", *options, constraints, ROOT)
-    return folder / f"atoll_agent-{version()}-py3-none-any.whl"
+    wheel = folder / f"atoll_agent-{version()}-py3-none-any.whl"
+    with zipfile.ZipFile(wheel) as content:
+        has_manual = any(name.endswith(f"{MANUAL}/index.html") for name in content.namelist())
+    if not has_manual:
+        wheel.unlink()
+        sys.exit(f"{wheel.name} has no manual; `make docs` shows why it cannot be built")
+    return wheel
 
 
 def build_manual(folder: Path) -> None:

@@ -17,17 +17,15 @@ class ManualHook(BuildHookInterface):  # type: ignore[misc]  # hatchling is inst
 
     _folder: TemporaryDirectory[str]
 
-    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+    def initialize(self, _version: str, build_data: dict[str, Any]) -> None:
         """Build the manual, and add it to the wheel's data."""
         self._folder = TemporaryDirectory()
-        # A broken link must not stop an installation. `make docs` and the tests are strict.
+        # The manual must not stop an installation. `make docs`, the tests and the wheel of a release are strict.
         options = ("--no-strict", f"--config-file={Path(self.root, 'mkdocs.yml')}", f"--site-dir={self._folder.name}")
         if subprocess.run([sys.executable, "-m", "mkdocs", "build", *options], check=False).returncode == 0:
             build_data["shared_data"][self._folder.name] = "share/atoll/docs"
-        elif version == "editable":
-            self.app.display_warning("the manual could not be built; `make docs` tries again")
         else:
-            raise RuntimeError("the manual could not be built; set HATCH_BUILD_NO_HOOKS=1 for a wheel without it")
+            self.app.display_warning("the manual could not be built and is left out; `make docs` tries again")
 
     def finalize(self, _version: str, _build_data: dict[str, Any], _artifact_path: str) -> None:
         """Delete the built files."""

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -141,6 +142,25 @@ async def test_it_is_served_without_a_sign_in_under_the_web_uis_policy(
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build_wheel(tmp_path_factory.mktemp("wheel"))
+
+
+def test_a_manual_that_cannot_be_built_stops_a_release_but_no_installation(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = tmp_path / "source"
+    source.mkdir()
+    for name in ("pyproject.toml", "constraints.txt", "mkdocs.yml", "README.md", "LICENSE"):
+        shutil.copy(ROOT / name, source)
+    for name in ("packaging/manual", "firmware_profiles"):
+        shutil.copytree(ROOT / name, source / name)
+    (source / "agent").mkdir()
+    shutil.copy(ROOT / "agent/__init__.py", source / "agent")
+    install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", f"--target={tmp_path}/packages"]
+    subprocess.run([*install, source], check=True)
+    assert (tmp_path / "packages/agent/__init__.py").exists()
+    monkeypatch.setattr("python_environment.ROOT", source)
+    with pytest.raises(SystemExit, match="has no manual"):
+        build_wheel(tmp_path / "dist")
 
 
 @pytest.mark.parametrize("way", ["wheel", "prefix", "checkout"])
