@@ -1,5 +1,6 @@
 """The lines of ``atoll status`` about models and their requests."""
 
+from agent.cli.shared.download_text import describe_download, describe_figures
 from agent.cli.shared.output import clean
 from agent.wire.answers.models import LocalModel
 from agent.wire.answers.status import RequestFigures, SiteRequests, Status
@@ -39,7 +40,7 @@ def describe_models(answer: Status) -> list[str]:
         first, *others = [*map(_version, here)] or [f"{clean(name)} not served here"]
         if (figures := unshown.get(name)) is not None:
             first += f"  {'all versions: ' if others else ''}{_figures(figures)}"
-        elif requests.has_all_models:
+        elif requests.has_all_models and not (here and here[0].download):
             first += "  no requests"
         rows += [first, *others]
     return rows or ["none is served here; atoll model list shows those of the cluster"]
@@ -47,7 +48,12 @@ def describe_models(answer: Status) -> list[str]:
 
 def _version(row: LocalModel) -> str:
     device = f" on {clean(row.device)}" if row.device else ""
-    remarks = "".join(f"  {clean(text)}" for text in (row.fallback, row.reason) if text)
+    reason = row.reason
+    if download := row.download:
+        # Only a pause and a damaged file have a reason that says more than the download does.
+        has_own_reason = download.waits_for_hours or row.state != "fetching" or "damaged" in reason
+        reason = f"{describe_figures(download)}, {reason}" if has_own_reason else describe_download(download)
+    remarks = "".join(f"  {clean(text)}" for text in (row.fallback, reason) if text)
     return f"{clean(row.name)}:{clean(row.version)} {clean(row.state)}{device}{remarks}"
 
 

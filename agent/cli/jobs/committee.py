@@ -8,8 +8,8 @@ from agent.cli.shared.output import clean, print_json
 from agent.foundation.link_limits import ROUND_TRIP_S_MAX, link_limit_s
 from agent.wire.answers.jobs import Committee, RecoveredJob
 
-CHANGE_TIMEOUT_S = link_limit_s(30.0, ROUND_TRIP_S_MAX)
-"""The agent waits 20 s for a change to be decided."""
+CHANGE_TIMEOUT_S = link_limit_s(300.0, ROUND_TRIP_S_MAX)
+"""Of silence. The agent waits 20 s for a vote. While parameters travel, it sends an interim response every 2 min."""
 
 
 def replace(args: argparse.Namespace) -> int:

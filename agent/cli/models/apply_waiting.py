@@ -16,9 +16,11 @@ from agent.cli.models.scaling_reports import open_scaling_reports
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
+from agent.cli.shared.download_progress import DownloadWatch
 from agent.cli.shared.model_queries import list_rollouts
 from agent.cli.shared.output import ROWS_MAX, abridged, clean
 from agent.cli.shared.reporting import note, reporting_to
+from agent.cli.shared.wait_limit import WaitLimit
 from agent.cli.shared.wave_tables import describe_check
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, Unreachable, UsageError
@@ -27,7 +29,7 @@ from agent.wire.answers.rollouts import ModelRollout
 from agent.wire.catalog_documents import Deployment, ModelVersion
 
 TIMEOUT_S = 1800.0
-"""Enough for three waves that are each observed for five minutes."""
+"""Without progress, unless the user gives a limit."""
 POLL_S = 1.0
 """No wave is observed for less."""
 REJOIN_S = 30.0
@@ -38,7 +40,13 @@ def read_patience(args: argparse.Namespace) -> WaitTimeouts | None:
     """Return how long a parsed ``atoll apply`` waits; None if it does not."""
     if args.wait:
         timeout_s = TIMEOUT_S if args.timeout is None else args.timeout
-        return WaitTimeouts(timeout_s, args.allow_paused, "--timeout waits longer", skips_lost_sites=True)
+        return WaitTimeouts(
+            timeout_s,
+            args.allow_paused,
+            "--timeout waits longer",
+            skips_lost_sites=True,
+            is_hard=args.timeout is not None,
+        )
     if args.timeout is not None or args.allow_paused:
         raise UsageError("--timeout and --allow-paused do nothing without --wait", mend="add --wait")
     return None
@@ -50,9 +58,12 @@ def wait_for_deployments(caller: Caller, models: Iterable[str], patience: WaitTi
     Raises:
         AtollError: a site refuses a version, a rollout has failed, or the time is over.
     """
-    give_up_at = time.monotonic() + patience.timeout_s
+    limit = patience.begin()
     with reporting_to(caller.reporter):
-        unheard = [model for model in models if not _wait_through_restarts(caller, model, patience, give_up_at)]
+        try:
+            unheard = [model for model in models if not _wait_through_restarts(caller, model, patience, limit)]
+        finally:
+            caller.reporter.progress("")
     if unheard:
         raise AtollError(
             f"no living site may serve {abridged(unheard, NAMES_SHOWN_MAX)}",
@@ -60,16 +71,16 @@ def wait_for_deployments(caller: Caller, models: Iterable[str], patience: WaitTi
         )
 
 
-def _wait_through_restarts(caller: Caller, model: str, patience: WaitTimeouts, give_up_at: float) -> bool:
+def _wait_through_restarts(caller: Caller, model: str, patience: WaitTimeouts, limit: WaitLimit) -> bool:
     """As ``_wait_for_model``. A site that has just restarted needs a moment to hear the others."""
     lost_at = -math.inf
     while True:
         try:
-            is_heard = _wait_for_model(caller, model, patience, give_up_at)
-            if is_heard or time.monotonic() > min(lost_at + REJOIN_S, give_up_at):
+            is_heard = _wait_for_model(caller, model, patience, limit)
+            if is_heard or limit.is_over or time.monotonic() > lost_at + REJOIN_S:
                 return is_heard
         except Unreachable as error:
-            if time.monotonic() >= give_up_at:
+            if limit.is_over:
                 raise Unreachable(
                     "the file was applied, but it is not known whether the sites serve it",
                     why=f"{error.what}: {error.why}",
@@ -81,7 +92,7 @@ def _wait_through_restarts(caller: Caller, model: str, patience: WaitTimeouts, g
         time.sleep(POLL_S)
 
 
-def _wait_for_model(caller: Caller, model: str, patience: WaitTimeouts, give_up_at: float) -> bool:
+def _wait_for_model(caller: Caller, model: str, patience: WaitTimeouts, limit: WaitLimit) -> bool:
     """Return False if no site that should serve the model is heard."""
     deployment = find_body(caller.client, Deployment, "deployment", model)
     if deployment is None or not deployment.is_active:
@@ -91,10 +102,9 @@ def _wait_for_model(caller: Caller, model: str, patience: WaitTimeouts, give_up_
     elif not (expected := _list_expected(caller.client, deployment)):
         return False
     elif is_rollout(deployment):
-        _wait_for_rollout(caller, deployment, give_up_at)
+        _wait_for_rollout(caller, deployment, limit)
     else:
-        rest = replace(patience, timeout_s=max(0, give_up_at - time.monotonic()))
-        _wait_for_sites(caller, deployment, expected, rest)
+        _wait_for_sites(caller, deployment, expected, patience, limit)
     return True
 
 
@@ -128,7 +138,9 @@ def _why_not_awaited(client: AdminClient, deployment: Deployment) -> str:
     return "each site compares it on its own labels" if terms.better_on else ""
 
 
-def _wait_for_sites(caller: Caller, deployment: Deployment, sites: list[str], patience: WaitTimeouts) -> None:
+def _wait_for_sites(
+    caller: Caller, deployment: Deployment, sites: list[str], patience: WaitTimeouts, limit: WaitLimit
+) -> None:
     client, named = caller.client, _named(deployment)
     version = find_body(client, ModelVersion, "model", named)
     if version is None:
@@ -141,16 +153,17 @@ def _wait_for_sites(caller: Caller, deployment: Deployment, sites: list[str], pa
         deployment = replace(deployment, replicas=len(sites))
     site_ids = read_site_ids(client)
     expected = {name: site_ids.get(name, "") for name in sites}
-    served = wait_until_served(caller, patience, expected, deployment, version)
+    served = wait_until_served(caller, patience, expected, deployment, version, limit)
     if served.failure:
         raise served.failure
     if served.ready:
         caller.reporter.step(f"{named} is ready: {abridged(served.ready, ROWS_MAX)}")
 
 
-def _wait_for_rollout(caller: Caller, deployment: Deployment, give_up_at: float) -> None:
+def _wait_for_rollout(caller: Caller, deployment: Deployment, limit: WaitLimit) -> None:
     named, status = _named(deployment), f"`atoll rollout status {deployment.model}`"
     shown = ""
+    downloads = DownloadWatch(caller.client, deployment.model, deployment.version, limit)
     while True:
         asked_at = time.monotonic()
         rows = list_rollouts(caller.client, deployment.model)
@@ -172,7 +185,11 @@ def _wait_for_rollout(caller: Caller, deployment: Deployment, give_up_at: float)
         if rollout.terms.is_paused:
             note(f"atoll: not waiting for {named}: its rollout was paused")
             return
-        if time.monotonic() >= give_up_at:
+        for site in (site for wave in rollout.waves for site in wave):
+            limit.note_count((named, site.name, site.stage), 1)
+        if downloads.update():
+            caller.reporter.progress("\n".join(downloads.lines()))
+        if limit.is_over:
             raise AtollError(
                 f"the rollout of {named} has not ended in time",
                 why=_explain(rollout),

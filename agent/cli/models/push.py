@@ -29,9 +29,10 @@ from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import check_can_publish, find_body, submit_bodies
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.model_queries import list_all_versions, list_versions
-from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.cli.shared.reporting import Reporter, note, reporting_to
 from agent.cli.shared.site_queries import list_members
+from agent.cli.shared.step_progress import showing
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.letter_case import find_other_case
@@ -43,7 +44,7 @@ from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import ONNX, UPSTREAM
 
 CHECK_TIMEOUT_S = 1800.0
-"""The agent bounds each trial; another one may be before it."""
+"""Of silence. The agent bounds each trial, and sends interim responses during a long one."""
 GOLDEN = "golden question"
 """In the reason of a model that fails on its own (``workers/runtime/smoke_tests.py``)."""
 
@@ -277,7 +278,11 @@ def _follow(options: PushOptions, caller: Caller, model: PreparedModel, publishe
         return result
 
     patience = WaitTimeouts(
-        options.timeout, options.allow_paused, "--no-wait skips this wait", may_return_files=plan.is_repeated
+        options.patience if options.timeout is None else options.timeout,
+        options.allow_paused,
+        "--no-wait skips this wait",
+        may_return_files=plan.is_repeated,
+        is_hard=options.timeout is not None,
     )
     served = wait_until_served(caller, patience, published.expected, deployment, version)
     result = replace(result, served=served)
@@ -312,7 +317,8 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
             "upstream": version.upstream,
             "more_files": [digest.hex() for digest in version.more_files],
         }
-        found = ModelTestLoadResult.read(client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S))
+        with showing(lambda took_s: f"test load at {client.this_site}: {span(took_s)} so far"):
+            found = ModelTestLoadResult.read(client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S))
         if reason := found.not_tried:
             note(f"atoll: the model is published without a test load: {clean(reason)}")
         if metadata := found.metadata:

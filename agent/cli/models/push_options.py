@@ -52,10 +52,12 @@ class PushOptions:
     no_check: bool = False
     no_wait: bool = False
     allow_paused: bool = False
-    timeout: float = 120.0
-    """Seconds."""
+    timeout: float | None = None
+    """Seconds; without it, ``patience`` applies."""
 
     # No options of the command
+    patience: float = 120.0
+    """Seconds for which the push waits for the sites without any progress."""
     source: str | None = None
     """Where the model is from, if the name of ``file`` does not say it."""
     stated_by_folder: tuple[str, ...] = ()

@@ -10,11 +10,12 @@ from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.models.scaling_reports import open_scaling_reports
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.client import AdminClient
-from agent.cli.shared.download_progress import PushProgress
+from agent.cli.shared.download_progress import DownloadWatch
 from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, span
 from agent.cli.shared.reporting import note
 from agent.cli.shared.site_queries import list_members
+from agent.cli.shared.wait_limit import WaitLimit
 from agent.foundation.errors import AtollError, NotFound
 from agent.logic.catalog.deployment_site_matching import LACKS_PACKAGES
 from agent.logic.catalog.immutable_versions import content_differs
@@ -52,6 +53,12 @@ class WaitTimeouts:
     """A site that dies meanwhile is no failure, unless it is the last."""
     may_return_files: bool = False
     """The version was published before, so a site may still report that it has missed files that are back now."""
+    is_hard: bool = True
+    """Otherwise only the time without progress counts."""
+
+    def begin(self) -> WaitLimit:
+        """Return the limit of a wait that begins now."""
+        return WaitLimit(self.timeout_s, is_hard=self.is_hard)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,12 +137,20 @@ def _present_names(client: AdminClient, site_ids: dict[str, str]) -> tuple[str, 
 
 
 def wait_until_served(
-    caller: Caller, patience: WaitTimeouts, site_ids: dict[str, str], deployment: Deployment, version: ModelVersion
+    caller: Caller,
+    patience: WaitTimeouts,
+    site_ids: dict[str, str],
+    deployment: Deployment,
+    version: ModelVersion,
+    limit: WaitLimit | None = None,
 ) -> WaitResult:
-    """Wait until the version is ready at these sites, or waiting longer is of no use."""
-    client = caller.client
+    """Wait until the version is ready at these sites, or waiting longer is of no use.
+
+    ``limit``: that of a longer wait, of which this is a part.
+    """
+    client, limit = caller.client, limit or patience.begin()
     expected, seen = tuple(site_ids), set(site_ids)
-    before, progress = time.monotonic(), PushProgress(client, version, caller.reporter)
+    before, progress = time.monotonic(), DownloadWatch(client, version.name, version.version, limit)
     paused: list[str] = []
     while True:
         asked_at = time.monotonic()
@@ -152,12 +167,15 @@ def wait_until_served(
         may_recover = patience.may_return_files and took_s < min(FETCH_AGAIN_S, patience.timeout_s)
         if state.is_settled and not (may_recover and _is_recovering(client, state, version)):
             break
-        progress.update(is_last=took_s > patience.timeout_s)
-        late = progress.paused_beyond(0 if patience.allows_paused else patience.timeout_s - took_s) & {*expected}
+        limit.note_count((version.name, "ready"), sum(place.state == "ready" for place in places))
+        if progress.update() and not limit.is_over:
+            caller.reporter.progress("\n".join(progress.lines()))
+        late = progress.paused_beyond(0 if patience.allows_paused else limit.left_s) & {*expected}
         paused = sorted(late) if state.lacks_only(late) else []
-        if paused or took_s > patience.timeout_s:
+        if paused or limit.is_over:
             break
         time.sleep(pause_s)
+    caller.reporter.progress("")
     is_ready = state.is_settled and not state.refused and all(place.state != "failing" for place in places)
     ready = tuple(place.name for place in state.places if place.state == "ready")
     served = WaitResult(is_ready, places, ready, tuple(paused), took_s)
@@ -169,8 +187,8 @@ def wait_until_served(
         if paused:
             _report_paused(patience, named, paused, progress)
         elif not state.is_settled:
-            details = str(state), progress.line(), open_scaling_reports(client).why_unplaced(deployment)
-            return replace(served, failure=_timed_out(named, patience, details))
+            details = str(state), *progress.lines(), open_scaling_reports(client).why_unplaced(deployment)
+            return replace(served, failure=_timed_out(named, patience, limit, details))
     except AtollError as error:
         return replace(served, failure=error)
     return served
@@ -209,9 +227,9 @@ def _warn_if_all_drained(client: AdminClient, named: str, ready: Sequence[str]) 
         note(f"atoll: WARNING: only drained sites have {named} ({names}); other sites use it after `atoll undrain`")
 
 
-def _timed_out(named: str, patience: WaitTimeouts, details: Iterable[str]) -> AtollError:
+def _timed_out(named: str, patience: WaitTimeouts, limit: WaitLimit, details: Iterable[str]) -> AtollError:
     return AtollError(
-        f"{named} is not ready everywhere after {span(patience.timeout_s)}",
+        f"{named} is not ready everywhere after {limit}",
         why="; ".join(filter(None, details)),
         mend=f"downloads go on, and {patience.advice}; check later with `atoll model status`;"
         " `atoll members` shows which sites are alive",
@@ -236,14 +254,14 @@ def _note_not_serving(places: Iterable[ModelAtSite]) -> None:
             note(f"atoll: it is failing at {clean(place.name)}: {clean(place.reason)}")
 
 
-def _report_paused(patience: WaitTimeouts, named: str, paused: Sequence[str], progress: PushProgress) -> None:
+def _report_paused(patience: WaitTimeouts, named: str, paused: Sequence[str], progress: DownloadWatch) -> None:
     """Name the sites that wait for their hours. That fails by default: scripts take exit code 0 for "ready"."""
     names = abridged([*map(clean, paused)], NAMES_SHOWN_MAX)
     if not patience.allows_paused:
         raise AtollError(
             f"{named} is not ready everywhere: the hours for transfers at {names} begin only after"
             f" the timeout of {span(patience.timeout_s)}",
-            why=progress.line(),
+            why="; ".join(progress.lines()),
             mend="--allow-paused counts this as success; check later with `atoll model status`",
         )
     note(f"atoll: {names} will fetch it in the hours for transfers; see atoll model status")

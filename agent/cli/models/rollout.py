@@ -2,7 +2,7 @@
 
 import argparse
 import secrets
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from agent.cli.models.catalog_hooks import load_hooks
@@ -10,6 +10,8 @@ from agent.cli.models.unmeasured_conditions import list_first_versions
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.download_progress import list_downloads
+from agent.cli.shared.download_text import describe_download, summarize_downloads
 from agent.cli.shared.model_queries import list_rollouts, suggest_model
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, span
 from agent.cli.shared.reporting import note
@@ -21,6 +23,7 @@ from agent.logic.catalog.rollout_conditions import find_required
 from agent.logic.catalog.rollout_history import find_unproven, is_revert, is_same_change
 from agent.wire.answers.catalog import DocumentHistory
 from agent.wire.answers.rollouts import ModelRollout, RolloutList
+from agent.wire.answers.site_download import Download
 from agent.wire.answers.waves import WaveSite
 from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, FleetSettings, Key, Rollout
 
@@ -40,6 +43,8 @@ def status(args: argparse.Namespace) -> int:
         print("There are no rollouts.")
     for row in rows:
         _print_rollout(row)
+        if row.established != row.version and not row.is_stopped:
+            _print_downloads(list_downloads(client, "model", row.model, row.version))
     for first in first_versions:
         print(f"{clean(first.model)}: version {clean(first.version)} was deployed without waves")
         print_checks(first.checks)
@@ -187,6 +192,13 @@ def _print_rollout(row: ModelRollout) -> None:
     if any(site.stage == "withheld" for wave in row.waves for site in wave):
         print("  withheld: that site does not respond, or this one is outside the residency of its samples")
     print_hold_hint(row, f"atoll rollout resume {clean(row.model)}")
+
+
+def _print_downloads(rows: Sequence[Download]) -> None:
+    if len(rows) > LATE_SHOWN_MAX:
+        print(f"  {summarize_downloads(rows)}; the slowest:")
+    for row in rows[:LATE_SHOWN_MAX]:
+        print(f"  {clean(row.site)} has {describe_download(row)}")
 
 
 def _format_counts(site: WaveSite) -> tuple[str, str, str]:

@@ -5,13 +5,15 @@ import argparse
 from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, open_scaling_reports
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.download_progress import progress_of
+from agent.cli.shared.download_text import describe_figures, explain_download, rank_slowest_first, summarize_downloads
 from agent.cli.shared.model_queries import suggest_model
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, print_unanswered
 from agent.foundation.errors import NotFound
 from agent.foundation.json_object import JsonObject
-from agent.wire.answers.downloads import Download, DownloadList
+from agent.wire.answers.downloads import DownloadList, PendingModel
 from agent.wire.answers.models import FileCopies, ListedVersion, ModelFileList, ModelList
+from agent.wire.answers.site_download import Download
+from agent.wire.gateway_control_messages import BEING_FETCHED
 
 
 class SiteRow(JsonObject):
@@ -35,6 +37,7 @@ def status(args: argparse.Namespace) -> int:
         raise NotFound(f"there is no model {args.model}", mend=suggest_model(client, name) or "see atoll model list")
     rows = [row for model in models for row in _site_rows(model, found)]
     rows.sort(key=lambda row: row.state == "ready")
+    pending = [row for row in found.pending if version in ("", row.version)]
     scaling = open_scaling_reports(client)
     placement = scaling.read(name)
     files = [row for row in _read_files(client, name) if not version or row.model == args.model]
@@ -42,6 +45,7 @@ def status(args: argparse.Namespace) -> int:
         print_json(
             {
                 "sites": rows,
+                "pending": pending,
                 "silent": found.silent,
                 "not_asked": found.not_asked,
                 "unanswered": found.unanswered,
@@ -51,7 +55,7 @@ def status(args: argparse.Namespace) -> int:
         )
         return 0
     nothing = "No site has a replica now." if placement.models else "Nothing is served or downloaded."
-    _print_site_rows(rows, nothing)
+    _print_site_rows(_with_pending(rows, pending), nothing)
     _print_silent_sites(found)
     _print_files(files, is_detailed=bool(name))
     scaling.show(placement, is_detailed=bool(name))
@@ -77,12 +81,32 @@ def _site_rows(model: ListedVersion, found: DownloadList) -> list[SiteRow]:
     return rows
 
 
+def _with_pending(rows: list[SiteRow], pending: list[PendingModel]) -> list[SiteRow]:
+    """Add the sites that load a version or wait for their wave, of which gossip says nothing."""
+    known = {(row.model, row.site) for row in rows}
+    return rows + [
+        SiteRow(model=model, site=row.site, state=row.state, reason=row.reason, download=None)
+        for row in pending
+        if (model := f"{row.name}:{row.version}", row.site) not in known
+    ]
+
+
 def _print_site_rows(rows: list[SiteRow], nothing: str) -> None:
+    def rank(row: SiteRow) -> tuple[object, ...]:
+        speed = rank_slowest_first(row.download) if row.download and len(rows) > ROWS_MAX else ()
+        return row.state == "ready", row.state in ("loading", "waiting"), speed
+
     cells = []
-    for row in rows[:ROWS_MAX]:
-        progress = progress_of(row.download) if row.download else ""
-        cells.append((row.model, row.site, row.state, progress, row.reason))
+    for row in sorted(rows, key=rank)[:ROWS_MAX]:
+        figures, reason = "", row.reason
+        if download := row.download:
+            figures = describe_figures(download)
+            if reason in ("", BEING_FETCHED) or download.waits_for not in ("", "hours", "retry"):
+                reason = explain_download(download)
+        cells.append((row.model, row.site, row.state, figures, reason))
     print_table(("model", "site", "state", "download", "why"), cells, nothing=nothing)
+    if len(downloads := [row.download for row in rows if row.download]) > 1:
+        print(summarize_downloads(downloads))
     if len(rows) > ROWS_MAX:
         print(f"--json lists all {len(rows)} rows")
 

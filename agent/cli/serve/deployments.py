@@ -8,7 +8,9 @@ from pathlib import Path
 
 from agent.cli.serve.local_site import POLL_S, LocalSite
 from agent.cli.shared.catalog_document_submission import find_body, submit_bodies
+from agent.cli.shared.download_progress import DownloadWatch
 from agent.cli.shared.output import clean
+from agent.cli.shared.wait_limit import WaitLimit
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.state_files import read_state_file, replace_file, require_type
@@ -19,6 +21,8 @@ from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 
 PUSHES_KEPT = 4
 """For each name: enough to compare a few precisions. Older versions are retired, so that the site frees their disk."""
+PATIENCE_S = 600.0
+"""Without progress, unless the user gives a time limit."""
 FILES_WAIT_S = 10.0
 """A version that has not begun to load by then lacks its files or its program."""
 
@@ -74,7 +78,7 @@ def _is_own(site: LocalSite, deployment: Deployment) -> bool:
     return any(number == deployment.version for number, _ in _read_pushes(site, deployment.model).values())
 
 
-def deploy_again(site: LocalSite, name: str, fingerprint: str, timeout_s: float) -> bool:
+def deploy_again(site: LocalSite, name: str, fingerprint: str, timeout_s: float | None) -> bool:
     """Serve the version that was pushed with this fingerprint; False if a push is needed after all.
 
     Raises:
@@ -91,7 +95,7 @@ def deploy_again(site: LocalSite, name: str, fingerprint: str, timeout_s: float)
     return not _why_not_ready(site, name, number, timeout_s)
 
 
-def require_ready(site: LocalSite, name: str, number: str, timeout_s: float) -> None:
+def require_ready(site: LocalSite, name: str, number: str, timeout_s: float | None) -> None:
     """Wait until this site serves the version, whatever the other sites do; raises ``AtollError`` if it does not."""
     if why := _why_not_ready(site, name, number, timeout_s):
         raise AtollError(f"{name}:{number} is not served here", why=clean(why), mend=f"see {site.folder.log}")
@@ -122,19 +126,23 @@ def _deployed_version(site: LocalSite, name: str) -> ModelVersion | None:
     return find_body(site.admin, ModelVersion, "model", f"{name}:{deployment.version}")
 
 
-def _why_not_ready(site: LocalSite, name: str, number: str, timeout_s: float) -> str:
+def _why_not_ready(site: LocalSite, name: str, number: str, timeout_s: float | None) -> str:
     own = site.wait_until_ready().name
     began_at = monotonic_s()
-    while (waited_s := monotonic_s() - began_at) < timeout_s:
+    limit = WaitLimit.given_or(timeout_s, PATIENCE_S)
+    watch = DownloadWatch(site.admin, name, number, limit, is_only_here=True)
+    while not limit.is_over:
+        waited_s = monotonic_s() - began_at
         rows = ModelList.read(site.admin.get("/1/models", model=name)).models
         here = [place for row in rows if row.version == number for place in row.sites if place.name == own]
         state, reason = (here[0].state, here[0].reason) if here else ("", "")
         if state == "ready":
             return ""
-        if state == "refused" or (state != "loading" and waited_s > FILES_WAIT_S):
+        watch.update()
+        if state == "refused" or (state != "loading" and waited_s > FILES_WAIT_S and not watch.is_moving):
             return reason or "the site has not begun to load it"
         time.sleep(POLL_S + waited_s / 50)  # a long load needs the processor more than the questions do
-    raise AtollError(f"{name}:{number} is not ready after {timeout_s:g} s", mend="give a longer --timeout")
+    raise AtollError(f"{name}:{number} is not ready after {limit}", mend="give a longer --timeout")
 
 
 def _submit(site: LocalSite, bodies: list[Body]) -> None:

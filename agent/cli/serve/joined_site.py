@@ -11,6 +11,7 @@ from functools import partial
 
 from agent.cli.serve import announcement
 from agent.cli.serve.access import open_access
+from agent.cli.serve.deployments import PATIENCE_S
 from agent.cli.serve.example_probe import Example, find_example
 from agent.cli.serve.local_site import LocalSite
 from agent.cli.serve.site_settings import (
@@ -20,9 +21,13 @@ from agent.cli.serve.site_settings import (
     write_cluster_settings,
     write_config,
 )
+from agent.cli.shared.download_text import describe_download
 from agent.cli.shared.local_site_folder import LocalSiteFolder, joined_site, list_joined_sites
 from agent.cli.shared.local_site_settings import merge
 from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.reporting import CommandReporter
+from agent.cli.shared.step_progress import QUIET_S
+from agent.cli.shared.wait_limit import WaitLimit
 from agent.cli.site.join import join_cluster, read_token
 from agent.cli.site.join_client import REFUSED
 from agent.cli.site.new_site_files import remove
@@ -44,6 +49,7 @@ ISSUER_S_MAX = 10.0
 CATALOG_S_MAX = 15.0
 """A site that has heard of no model by then is alone, or the cluster has none for it."""
 LOOK_S = 0.25
+DOWNLOADS_SHOWN_MAX = 8
 EXAMPLES_MAX = 3
 """Each runs its model once, and a cluster may have hundreds."""
 
@@ -142,21 +148,29 @@ def _explained(error: Refused | Unreachable, token: Token) -> AtollError:
     return error
 
 
-def _wait_for_models(site: LocalSite, timeout_s: float) -> Status:
+def _wait_for_models(site: LocalSite, timeout_s: float | None) -> Status:
     """Return the status when the site has loaded the cluster's models, or it is time to say what is missing."""
     site.wait_until_ready()
     began_at, told = monotonic_s(), set[str]()
+    limit, reporter = WaitLimit.given_or(timeout_s, PATIENCE_S), CommandReporter()
     while True:
         status, waited_s = site.wait_for_status(), monotonic_s() - began_at
         busy = {
             f"{row.state} {row.name}:{row.version}" for row in status.models if row.state in ("fetching", "loading")
         }
         is_expecting = not status.models or any(row.state == "waiting" for row in status.models)
-        if waited_s > timeout_s or not (busy or (is_expecting and waited_s < CATALOG_S_MAX)):
+        downloads = {f"{row.name}:{row.version}": row.download for row in status.models if row.download}
+        for model, download in downloads.items():
+            limit.note_count(model, download.bytes + (download.received_bytes or 0))
+        if limit.is_over or not (busy or (is_expecting and waited_s < CATALOG_S_MAX)):
+            reporter.progress("")
             return status
         for step in sorted(busy - told):
-            print(clean(step), file=sys.stderr)
+            reporter.note(clean(step))
         told |= busy
+        if waited_s > QUIET_S:
+            lines = [f"{clean(model)}: {describe_download(download)}" for model, download in downloads.items()]
+            reporter.progress("\n".join(lines[:DOWNLOADS_SHOWN_MAX]))
         time.sleep(LOOK_S)
 
 

@@ -20,7 +20,7 @@ from agent.wire.questions import NOTHING, RELOAD
 Push = Callable[[Path, dict[str, Any]], object]
 """Pushes the model with these options of ``atoll model push`` to the site with these settings, and waits for it."""
 
-PUSH_OPTIONS = {"everywhere": True, "reset_options": True, "confirm_tensors": True}
+PUSH_OPTIONS = {"everywhere": True, "reset_options": True, "confirm_tensors": True, "patience": deployments.PATIENCE_S}
 """Sites that join later get the model too. The guards for running applications are off: each start stands alone."""
 
 
@@ -36,7 +36,7 @@ class ServedModel:
         *,
         refresh: bool,
         replaces_own: bool,
-        timeout_s: float,
+        timeout_s: float | None,
     ) -> None:
         """Return when the model answers; ``start_serving`` explains the arguments."""
         self.site = site

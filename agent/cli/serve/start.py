@@ -34,7 +34,7 @@ def start_serving(
     port: int | None,
     host: str | None = None,
     refresh: bool,
-    timeout_s: float,
+    timeout_s: float | None,
     replaces_own: bool = False,
 ) -> "ServedModel":
     """Start the local site if need be, and return when the model answers. A failure leaves no process behind.
@@ -47,7 +47,7 @@ def start_serving(
         port: for HTTP; None takes a free one.
         host: for HTTP and gRPC; None takes that of the settings, or loopback.
         refresh: push in any case.
-        timeout_s: for loading the model.
+        timeout_s: for loading the model; None: as long as it makes progress.
         replaces_own: the caller itself serves a model of this name. Anybody else's is never replaced.
     """
     require_platform()

@@ -42,9 +42,9 @@ T = TypeVar("T")
 TIMEOUT_S = 30.0
 """The agent answers from memory; the longest wait is for its disk."""
 UPLOAD_TIMEOUT_S = 600.0
-"""After the last byte of a large model the agent hashes and syncs it."""
+"""Of silence. After the last byte of a large model the agent syncs it, and sends interim responses meanwhile."""
 DOWNLOAD_TIMEOUT_S = 3600.0
-"""Until the first byte: 8 GiB that come from another site at 3 MB/s."""
+"""Of silence. An agent that fetches the file first sends interim responses meanwhile, unless it is older than 0.6."""
 PIECE_BYTES = 1 << 20
 STREAM_TIMEOUT_S = 60.0
 """Idle streams carry an empty line every 15 s: four missed means that the agent hangs."""

@@ -8,6 +8,7 @@ from urllib.parse import urlencode
 
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, AdminClient
 from agent.cli.shared.output import size as format_size
+from agent.cli.shared.step_progress import ReadCounter, showing
 from agent.foundation.errors import Busy, Unreachable, UsageError
 from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.wire.answers.blobs import StoredBlob, UploadProgress
@@ -33,7 +34,9 @@ def upload_in_pieces(
         AtollError: the site refuses it, or has been away for too long.
     """
     file.seek(0)
-    manifest = build(iter(partial(file.read, CHUNK_BYTES), b""))
+    counter = ReadCounter("checking the file", size)
+    with showing(counter.describe):
+        manifest = build(iter(partial(counter.watch(file).read, CHUNK_BYTES), b""))
     if manifest.bytes != size:
         raise UsageError("the file has changed while it was read", mend="run the command again")
     stored = StoredBlob(digest=digest_of(encode(manifest)).hex(), bytes=size)

@@ -13,7 +13,8 @@ from typing import BinaryIO
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.download_progress import progress_by_site
+from agent.cli.shared.download_progress import list_downloads
+from agent.cli.shared.download_text import describe_download, summarize_downloads
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span, utc
 from agent.cli.shared.site_queries import list_members, read_status
 from agent.cli.shared.text_files import unreadable
@@ -170,8 +171,11 @@ def status(args: argparse.Namespace) -> int:
         return 0
     _print_release(release)
     if any(site.stage == "waiting" for wave in release.waves for site in wave):
-        for site, text in [*progress_by_site(admin_client(args), RELEASE, "", release.version).items()][:ROWS_MAX]:
-            print(f"download   {clean(site)}: {text}")
+        rows = list_downloads(admin_client(args), RELEASE, "", release.version)
+        for row in rows[:ROWS_MAX]:
+            print(f"download   {clean(row.site)}: {describe_download(row)}")
+        if len(rows) > ROWS_MAX:
+            print(f"these are the slowest of {summarize_downloads(rows)}")
     return 0
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
+from agent.daemon.api.interim_responses import keeping_client_waiting
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.core.output_filtering import is_outside
 from agent.daemon.core.site_names import name_of
@@ -170,13 +171,20 @@ class AdminCommittees:
     async def _until(self, machine: JobMachine, is_done: Callable[[], bool], what: str) -> None:
         changed = asyncio.Event()
         unwatch = self._driver.watch(changed.set)
+        was_transferring = False
         try:
-            async with link_timeout(CHANGE_TIMEOUT_S, self._driver.site.swim.slowest_link_s()):
-                while not is_done():
-                    changed.clear()
-                    await changed.wait()
-        except TimeoutError:
-            raise Busy(what, why=machine.committee_change.trouble or "no majority has responded") from None
+            while not is_done():
+                try:
+                    async with link_timeout(CHANGE_TIMEOUT_S, self._driver.site.swim.slowest_link_s()):
+                        while not is_done():
+                            changed.clear()
+                            await changed.wait()
+                except TimeoutError:
+                    change = machine.committee_change
+                    # After a transfer, the vote gets its full time.
+                    if not (change.is_transferring or was_transferring):
+                        raise Busy(what, why=change.trouble or "no majority has responded") from None
+                    was_transferring = change.is_transferring
         finally:
             unwatch()
 
@@ -224,14 +232,16 @@ class AdminCommittees:
         async def replace(request: web.Request) -> web.Response:
             body = await read_object(request, ("gone", "by"))
             gone, by = _name(body, "gone"), _name(body, "by")
-            return answer(await self.replace(request.match_info["job"], gone, by))
+            async with keeping_client_waiting(request):
+                return answer(await self.replace(request.match_info["job"], gone, by))
 
         async def recover(request: web.Request) -> web.Response:
             members = (await read_object(request, ("members",))).get("members")
             if not isinstance(members, list) or len(members) not in (1, 3, MEMBERS_MAX):
                 raise UsageError("members: expected a list of 1, 3 or 5 names")
             names = tuple(_name({"members": member}, "members") for member in members)
-            return answer(await self.recover(request.match_info["job"], names))
+            async with keeping_client_waiting(request):
+                return answer(await self.recover(request.match_info["job"], names))
 
         return [web.post("/1/jobs/{job}/replace", replace), web.post("/1/jobs/{job}/recover", recover)]
 

@@ -10,6 +10,7 @@ from typing import Literal, Protocol, TypeAlias, cast, get_args
 
 from aiohttp import web
 
+from agent.daemon.api.interim_responses import keeping_client_waiting
 from agent.daemon.api.logins import record_for_login, require_own_job
 from agent.daemon.api.roles import LoginRoute
 from agent.foundation.errors import NotFound
@@ -42,7 +43,8 @@ def routes(operations: ResultOperations) -> list[web.RouteDef]:
         if part not in get_args(Part):
             raise NotFound(f"a job's result has no part {part[:80]!r}")
         require_own_job(job := request.match_info["job"])
-        path = await operations.result(job, cast("Part", part))
+        async with keeping_client_waiting(request):
+            path = await operations.result(job, cast("Part", part))
         record_for_login(request, f"download {part} of job {job}")
         return web.FileResponse(path, headers={"Content-Type": "application/octet-stream"})
 

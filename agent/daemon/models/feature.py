@@ -106,7 +106,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     publishing = AdminPublishing(site, core.blobs, core.mesh, inference.workers, core.holdings)
     requests = ClusterModelRequests(site, core.questions, inference.model_requests)
     http = host_port(core.settings.listen.http_host, core.settings.listen.http_port)
-    downloads = Downloads(site, core.blobs, core.questions)
+    downloads = Downloads(site, core.blobs, core.questions, lambda: core.settings.serving.blob_bytes_per_s)
     with_routes = (inference.workers, downloads, admin, tokens, publishing, accuracy)
 
     async def served(request: web.Request) -> web.Response:
@@ -115,8 +115,13 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         return answer(await find_served_metadata(core, request.query.get("model", "")))
 
     async def status() -> ModelsStatus:
+        fetched = {(row.name, row.version): row for row in await downloads.measure_models()}
+        models = admin.status()
+        for model in models:
+            if download := fetched.get((model.name, model.version)):
+                model.download = download
         return ModelsStatus(
-            models=admin.status(), gpus=inference.workers.placer.rows(), http=http, http_certificate=tokens.certificate
+            models=models, gpus=inference.workers.placer.rows(), http=http, http_certificate=tokens.certificate
         )
 
     return ModelsFeature(

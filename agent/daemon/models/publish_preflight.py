@@ -8,6 +8,7 @@ from typing import cast
 
 from aiohttp import web
 
+from agent.daemon.api.interim_responses import keeping_client_waiting
 from agent.daemon.api.json_bodies import answer, read_digest, read_object
 from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute
@@ -276,7 +277,8 @@ class AdminPublishing:
             version = _read_version(await read_object(request))
             if (login := LOGIN.get()) and (reason := await self._why_not_tried_for(login, version)):
                 return answer(ModelTestLoadResult(not_tried=reason))
-            return answer(await self.check(version))
+            async with keeping_client_waiting(request):
+                return answer(await self.check(version))
 
         return [
             LoginRoute("publisher", web.get("/1/publishing", placed)),

@@ -10,6 +10,7 @@ from contextlib import aclosing, suppress
 
 from aiohttp import web
 
+from agent.daemon.api.interim_responses import keeping_client_waiting
 from agent.daemon.api.json_bodies import answer, read_digest, read_object
 from agent.daemon.api.unix_socket import peer_pid
 from agent.daemon.core.effect_runner import EffectRunner
@@ -141,7 +142,7 @@ class AdminBlobs:
             if uploads.locked():
                 raise Busy("too many concurrent uploads", why=f"the limit is {UPLOADS_MAX}")
             pid = peer_pid(connection) if (connection := request.get_extra_info("socket")) else 0
-            async with uploads, aclosing(read_upload(request, size)) as body:
+            async with uploads, aclosing(read_upload(request, size)) as body, keeping_client_waiting(request):
                 stored = await self.store_blob(body, size)
             self._uploaders.append((read_digest(stored.digest), pid))
             return answer(stored)

@@ -61,6 +61,9 @@ nothing."""
 VERIFIED_MAX: Final = 10_000
 """Most blobs remembered as intact: the updates of one round."""
 
+ENDED_FETCHES_MAX: Final = 1024
+"""Fetches whose figures are remembered: the files of a few sharded models."""
+
 Fingerprint = tuple[int, int, int]
 """Inode, size and modification time of a file."""
 
@@ -91,6 +94,7 @@ class BlobStore:
         self._rng = rng or Rng(secrets.randbits(64))
         self._parsed: dict[Digest, Manifest] = {}
         self._fetches: dict[Digest, BlobFetch] = {}
+        self._ended: dict[Digest, FetchProgress] = {}
         self._verified: dict[Digest, tuple[Fingerprint, float]] = {}
         """Verified blobs: the file as it was then, and the time."""
 
@@ -213,6 +217,10 @@ class BlobStore:
         """Return how far the blob's fetch is; None if none is running."""
         fetch = self._fetches.get(digest)
         return None if fetch is None else fetch.progress()
+
+    def last_progress(self, digest: Digest) -> FetchProgress | None:
+        """Return the figures with which the blob's last fetch has ended, if that was recent."""
+        return self._ended.get(digest)
 
     def demote(self, digest: Digest) -> None:
         """Turn a damaged blob into a partial one, which the next fetch repairs."""
@@ -416,6 +424,10 @@ class BlobStore:
     def _forget(self, digest: Digest, fetch: BlobFetch) -> None:
         if self._fetches.get(digest) is fetch:
             del self._fetches[digest]
+            self._ended.pop(digest, None)
+            self._ended[digest] = fetch.progress()
+            if len(self._ended) > ENDED_FETCHES_MAX:
+                del self._ended[next(iter(self._ended))]
 
     async def remove(self, digest: Digest) -> None:
         """Delete the blob, complete or partial, unless it is missing or wanted again meanwhile.

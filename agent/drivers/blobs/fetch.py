@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, assert_never
 
 from agent.drivers.blobs.chunk_sources import ChunkSink, ChunkSource, StreamingSource
-from agent.drivers.blobs.fetch_progress import FetchProgress, ProgressMeter
+from agent.drivers.blobs.fetch_progress import FetchProgress, LocalStep, ProgressMeter
 from agent.drivers.blobs.source_reader import SIGN_OF_LIFE_S, SILENCE_S, Destination, SourceReader
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.link_timeouts import SlowestLink, link_timeout, progress_timeout
@@ -80,6 +80,7 @@ class BlobFetch:
         self._missing_bytes = 0
         """When the transfer began."""
         self._meter = ProgressMeter()
+        self._step: LocalStep | None = None
         self._task: asyncio.Task[None] | None = None
         self._on_end: Callable[[], object] = lambda: None
         self._waiting = 0
@@ -115,8 +116,10 @@ class BlobFetch:
 
     def progress(self) -> FetchProgress:
         """Return how far it is."""
-        waits_for = None if self._machine is None else self._machine.waits_for
-        return replace(self._meter.read(monotonic_s()), waits_for=waits_for)
+        progress = self._meter.read(monotonic_s())
+        if self._step is not None:
+            return replace(progress, bytes_per_s=0.0, wire_bytes_per_s=0.0, waits_for=self._step)
+        return replace(progress, waits_for="no source" if self._machine is None else self._machine.waits_for)
 
     def _announce(self, name: str) -> None:
         source, streams = self._sources[name], self._reader(name).streams
@@ -159,8 +162,11 @@ class BlobFetch:
                     f"blob {short(self._digest)} has {manifest.bytes} bytes",
                     why=f"at most {self._bytes_max} are allowed here",
                 )
+            self._step = "checking"
             held = await asyncio.to_thread(self._sink.open, encoded, manifest)
             await self._reuse_chunks(manifest, held)
+            self._step = None
+            self._meter.restart_rates(monotonic_s())
             self._missing_bytes = (len(manifest.chunks) - len(held)) * manifest.chunk_bytes
             destination = Destination(
                 self._digest, manifest, self._sink, self._events.put_nowait, self._count_bytes, self._reuse.offer_for
@@ -170,6 +176,7 @@ class BlobFetch:
                 self._announce(name)
             async with link_timeout(None) as slowest:
                 await self._chunks(manifest, held, slowest)
+            self._step = "storing"
             await self._stop_requests()
             await asyncio.to_thread(self._sink.publish)
         finally:

@@ -1,7 +1,7 @@
 """Measures how far a fetch is, and how fast it goes."""
 
 from collections import deque
-from typing import Final
+from typing import Final, Literal
 
 from agent.foundation.frozen_struct import Struct
 from agent.logic.distribution.fetch_events import WaitReason
@@ -9,6 +9,10 @@ from agent.logic.distribution.fetch_events import WaitReason
 RECENT_S: Final = 5.0
 """The rate is that of this time, and a source counts as in use if it has sent anything in it."""
 SAMPLE_S: Final = 0.25
+
+
+LocalStep = Literal["checking", "storing"]
+"""A fetch looks for its chunks on this disk first, and makes the file durable last. Both can take minutes."""
 
 
 class FetchProgress(Struct):
@@ -24,15 +28,17 @@ class FetchProgress(Struct):
     """At which ``stored_bytes`` has grown recently."""
     wire_bytes_per_s: float
     sources: tuple[str, ...]
-    waits_for: WaitReason | None = None
-    """Why no data is on its way; None also until the manifest is here."""
+    waits_for: WaitReason | LocalStep | None = None
+    """Why no data is on its way."""
+    saved_bytes: int = 0
+    """What this fetch has stored beyond what it has received."""
 
 
 class ProgressMeter:
     """Counts the bytes of one fetch. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self._total_bytes = self._stored_bytes = self._wire_bytes = 0
+        self._total_bytes = self._stored_bytes = self._wire_bytes = self._found_bytes = 0
         self._samples: deque[tuple[float, int, int]] = deque(maxlen=round(RECENT_S / SAMPLE_S) + 1)
         """A time, with the stored and the received bytes until then."""
         self._heard_at: dict[str, float] = {}
@@ -45,6 +51,12 @@ class ProgressMeter:
     def begin(self, total_bytes: int, stored_bytes: int, now: float) -> None:
         """Record the blob's size, and how much of it is here."""
         self._total_bytes, self._stored_bytes = total_bytes, stored_bytes
+        self._found_bytes = stored_bytes
+        self._sample(now)
+
+    def restart_rates(self, now: float) -> None:
+        """Leave what was stored so far out of the rates: copies on this disk say nothing about the link."""
+        self._samples.clear()
         self._sample(now)
 
     def note_received(self, source: str, wire_bytes: int, now: float) -> None:
@@ -67,7 +79,10 @@ class ProgressMeter:
             since, stored_bytes, wire_bytes = older[-1] if older else self._samples[0]
             took_s = max(now - since, SAMPLE_S)
             rate, wire_rate = (self._stored_bytes - stored_bytes) / took_s, (self._wire_bytes - wire_bytes) / took_s
-        return FetchProgress(self._stored_bytes, self._total_bytes, self._wire_bytes, rate, wire_rate, sources)
+        saved = max(0, self._stored_bytes - self._found_bytes - self._wire_bytes)
+        return FetchProgress(
+            self._stored_bytes, self._total_bytes, self._wire_bytes, rate, wire_rate, sources, saved_bytes=saved
+        )
 
     def _sample(self, now: float) -> None:
         if self._total_bytes and (not self._samples or now >= self._samples[-1][0] + SAMPLE_S):

@@ -39,6 +39,7 @@ from agent.logic.federation.state.transfer_calls import ask_to_keep
 from agent.wire.mesh_calls import Done, Keep, Read, ReadReply, Reply
 
 READ_TIMEOUT_S = 5.0
+BEING_COPIED = "the job's parameters are being copied to the new committee"
 RETRY = Backoff(first_s=1.0, max_s=60.0)
 BALLOTS_PER_RECOVERY = 4 * EPOCH_JUMP
 """A member that is restored twice from one backup finds no trace of its ballots, but the count of recoveries."""
@@ -168,7 +169,7 @@ class CommitteeChange:
 
     def _ask_to_keep(self, site: SiteId, blobs: tuple[Digest, ...], now: float, then: Then) -> None:
         def on_arriving(_now: float) -> None:
-            self.trouble = "the job's parameters are being copied to the new committee"
+            self.trouble = BEING_COPIED
 
         ask_to_keep(self._outbox, site, Keep(self._job.id, blobs), now, then, lambda: not self._is_over, on_arriving)
 
@@ -349,6 +350,11 @@ class CommitteeChange:
     def _later(self, why: str, now: float) -> None:
         self.trouble, self._retry_at = why, NEVER if self._is_over else now + self._pause_s
         self._pause_s = RETRY.next_s(self._pause_s)
+
+    @property
+    def is_transferring(self) -> bool:
+        """Whether the change waits for a transfer, which ends by itself if it stalls."""
+        return self._is_busy and (self.trouble == BEING_COPIED or bool(self._sought))
 
     def stop(self) -> None:
         """Stop the change, as the job is over."""

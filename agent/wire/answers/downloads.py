@@ -5,23 +5,7 @@ from typing import Any
 
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
-
-
-class Download(JsonObject):
-    """A model, or the package of an upgrade, that a site is fetching."""
-
-    kind: str
-    name: str
-    version: str
-    bytes: int
-    total_bytes: int
-    """0 if it is unknown, as for the model of a job."""
-    waits_for_hours: str
-    """The site's hours for transfers, while the download is paused."""
-    resumes_in_s: int | None = None
-    """Only for a paused model."""
-    site: str = ""
-    """Added by the site that has asked."""
+from agent.wire.answers.site_download import Download
 
 
 class UnservedModel(JsonObject):
@@ -34,11 +18,26 @@ class UnservedModel(JsonObject):
     """Added by the site that has asked."""
 
 
+class PendingModel(JsonObject):
+    """A model that a site neither downloads nor serves yet."""
+
+    name: str
+    version: str
+    state: str
+    """``loading``, or ``waiting`` for its wave of a rollout."""
+    reason: str
+    is_working: bool
+    """The site is busy with it, and waits for nothing else."""
+    site: str = ""
+    """Added by the site that has asked."""
+
+
 class DownloadList(JsonObject):
     """``GET /1/downloads``."""
 
     downloads: list[Download]
     unserved: Sequence[UnservedModel] = ()
+    pending: Sequence[PendingModel] = ()
     silent: list[str]
     not_asked: int
     unanswered: list[Unanswered] | None = None
@@ -51,4 +50,10 @@ class SiteDownloads(JsonObject):
     downloads: Sequence[dict[str, Any]]
     """Each is a ``Download``."""
     unserved: Sequence[dict[str, Any]] = ()
-    """Each is an ``UnservedModel``. Not sent by 0.5 or earlier."""
+    """Each is an ``UnservedModel``. 0.5 sends neither this nor the following."""
+    pending: Sequence[dict[str, Any]] = ()
+    """Each is a ``PendingModel``."""
+    source_id: str = ""
+    """What ``Download.sources`` calls this site."""
+    upload_bytes_per_s: int = 0
+    """Its limit; 0 if it has none."""

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from agent.foundation.json_object import JsonObject
+from agent.wire.answers.site_download import Download
 
 
 class ModelAtSite(JsonObject):
@@ -65,6 +66,8 @@ class LocalModel(VersionState):
     device: str = ""
     fallback: str = ""
     """Why the site does not use its GPU for it."""
+    download: Download | None = None
+    """Only while the site fetches it."""
 
 
 class ModelOnGpu(JsonObject):

@@ -40,7 +40,7 @@ PAUSE_S_MAX = 120.0
 SIGNING_S_MAX = 3600.0
 """Longest wait for the signature: the admin may have left during a long conversion."""
 RUN_S_MAX = 6 * 3600.0
-"""Time limit of the command, long enough to download and convert tens of gigabytes."""
+"""How long the command may print nothing, as during a conversion. It reports transfers while their bytes flow."""
 LINES_MAX = 200
 LINE_CHARS_MAX = 500
 PIECE_BYTES = 1 << 20
@@ -134,12 +134,12 @@ class Deployment:
             while self._unsent:
                 await _within(self._progress, PAUSE_S_MAX, "the upload has stalled")
             self._state = "running"
-            async with asyncio.timeout(RUN_S_MAX):
-                await self._push()
+            async with asyncio.timeout(RUN_S_MAX) as silence:
+                await self._push(silence)
         except asyncio.CancelledError:
             self._fail(AtollError("the deployment was cancelled"))
         except TimeoutError:
-            self._fail(AtollError(f"the deployment has not ended in {RUN_S_MAX / 3600:.0f} hours"))
+            self._fail(AtollError(f"the deployment has shown no progress for {RUN_S_MAX / 3600:.0f} hours"))
         except (OSError, ValueError) as error:
             self._fail(AtollError("the site cannot run the deployment", why=str(error)))
         except AtollError as error:
@@ -160,7 +160,7 @@ class Deployment:
         (self._folder / "temporary").mkdir(parents=True)
         (self._folder / SITES_FILE).write_text("\n".join(self._order.sites), encoding="ascii")
 
-    async def _push(self) -> None:
+    async def _push(self, silence: asyncio.Timeout) -> None:
         temporary = str(self._folder / "temporary")
         environment = {
             **{name: text for name, text in os.environ.items() if _PASSED.fullmatch(name)},
@@ -184,7 +184,7 @@ class Deployment:
             limit=2 * REQUEST_DOCUMENTS_BYTES_MAX,
         )
         assert process.stderr is not None
-        printing = asyncio.create_task(self._keep_lines(process.stderr))
+        printing = asyncio.create_task(self._keep_lines(process.stderr, silence))
         try:
             await self._converse(process)
             await process.wait()
@@ -212,11 +212,13 @@ class Deployment:
             await _within(self._signed, SIGNING_S_MAX, "nobody has signed the deployment in time")
             process.stdin.write(b"\n")
 
-    async def _keep_lines(self, stream: asyncio.StreamReader) -> None:
+    async def _keep_lines(self, stream: asyncio.StreamReader, silence: asyncio.Timeout) -> None:
         """Keep what a terminal would show: a progress bar replaces its line, after a carriage return or a step up."""
         line, is_above = b"", False
         self._lines.append("")
         while piece := await stream.read(PIECE_BYTES):
+            if not silence.expired():
+                silence.reschedule(asyncio.get_running_loop().time() + RUN_S_MAX)
             for part in re.split(rb"([\r\n])", piece):
                 if part == b"\n" and not is_above:
                     self._lines.append("")
