@@ -171,6 +171,7 @@ nav:
           - reference/model-formats.md
           - reference/tabular-models.md
           - reference/deployments.md
+          - reference/downloads.md
           - reference/rollouts.md
           - reference/shadow-evaluation.md
           - reference/autoscaling.md

@@ -56,9 +56,11 @@ def _push(args: argparse.Namespace) -> dict[str, Any]:
 def read_order(order: Mapping[str, Any]) -> argparse.Namespace:
     """Return the command line that the client's JSON stands for."""
     options = dict(order["options"])
-    receipt = options.pop("receipt", None)
+    receipt, patience = options.pop("receipt", None), options.pop("patience", None)
     args = parsed(order["words"], options)
     args.receipt = receipt and Path(receipt)
+    if patience is not None:
+        args.patience = patience
     if order["key"] and getattr(args, "admin_key", "") is None:
         args.admin_key = Path(order["key"])
     args.client_options = order.get("client_options")

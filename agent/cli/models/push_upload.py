@@ -1,6 +1,8 @@
 """Brings the files of a push to the site: only those that it lacks, and only if all of them fit."""
 
 from collections.abc import Sequence
+from contextlib import nullcontext
+from dataclasses import replace
 from typing import Final
 
 from agent.cli.models.model_files import ModelFile
@@ -9,6 +11,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.cli.shared.resumable_upload import ask_about_upload
+from agent.cli.shared.step_progress import ReadCounter, showing
 from agent.foundation.errors import NotFound, OutsideResidency
 from agent.foundation.ids import Digest
 from agent.wire.answers.blobs import StoredBlob
@@ -17,6 +20,13 @@ from agent.wire.limits import OLDER_BLOB_BYTES_MAX
 
 ASKED_FROM_BYTES: Final = 64 << 20
 """A smaller model is uploaded sooner than the site is asked about its files."""
+
+
+def hash_files(files: Sequence[ModelFile]) -> list[Digest]:
+    """Return the digests of a model's files, and show the progress if that takes long."""
+    counter = ReadCounter("hashing", sum(file.bytes for file in files))
+    with showing(counter.describe):
+        return [replace(file, content=counter.watch(file.content)).digest() for file in files]
 
 
 def upload_files(
@@ -30,9 +40,11 @@ def upload_files(
             missing = files
         if not client.is_login:  # a login skips stored files itself, and keeps them alive while the others travel
             files = missing
-    for file in files:
-        file.content.seek(0)
-        client.upload("/1/blobs", file.content, file.bytes, residency)
+    counter = ReadCounter(f"copying to {client.this_site}", sum(file.bytes for file in files))
+    with nullcontext() if client.is_login else showing(counter.describe):  # a login reports what the site confirms
+        for file in files:
+            file.content.seek(0)
+            client.upload("/1/blobs", counter.watch(file.content), file.bytes, residency)
 
 
 def _find_missing(

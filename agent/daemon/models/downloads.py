@@ -5,6 +5,7 @@ Sites are asked only while somebody looks, so this costs no gossip.
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from itertools import islice
 from operator import attrgetter
 from typing import Any
@@ -23,19 +24,23 @@ from agent.daemon.models.download_rows import SiteRows, mark_upload_limits, read
 from agent.daemon.models.own_downloads import measure_download
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import NotFound
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import short
 from agent.logic.catalog.deployment_site_matching import place_of, selects
 from agent.logic.site.site import Site
 from agent.wire.answers.downloads import DownloadList, PendingModel, SiteDownloads, UnservedModel
 from agent.wire.answers.site_download import Download
-from agent.wire.catalog_documents import Deployment, Key
+from agent.wire.catalog_documents import Deployment, Key, ModelVersion
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.limits import OLDER_BLOB_BYTES_MAX
 from agent.wire.membership_records import Stage
 from agent.wire.questions import DOWNLOADS, NOTHING
 
 FRESH_S, SITES_PER_S = 2.0, 20
 """Answers are used again for this time, or for longer if there are many, since a page reads them every second."""
+QUIET_S = 30.0
+"""A page that may be open all day asks the sites only so often while none of them receives anything."""
 
 
 class Downloads:
@@ -48,7 +53,7 @@ class Downloads:
         self._blobs = blobs
         self._questions = questions
         self._heard = FleetAnswers[SiteRows]()
-        self._fresh_until = 0.0
+        self._fresh_until = self._quiet_until = 0.0
         self._asking = asyncio.Lock()
 
     async def answer(self, _: Mapping[str, Any], by: str) -> SiteDownloads:  # noqa: ARG002 - the same for all
@@ -103,7 +108,9 @@ class Downloads:
                 reason = f"for its wave; see atoll rollout status {name}"
                 yield PendingModel(name=name, version=version, state="waiting", reason=reason, is_working=False)
 
-    async def of_fleet(self, kind: str, name: str, *, is_only_here: bool = False) -> DownloadList:
+    async def of_fleet(
+        self, kind: str, name: str, *, is_only_here: bool = False, is_background: bool = False
+    ) -> DownloadList:
         """Collect the downloads of one ``kind``; an empty ``name`` matches all."""
         sites = [self._site.identity.claims.name, *([] if is_only_here else living_names(self._site))]
         if len(sites) > LISTED_MAX:
@@ -112,9 +119,13 @@ class Downloads:
         asked = sites[:LISTED_MAX]
         offline = [] if is_only_here else self._questions.list_offline()
         async with self._asking:
-            await self._ask(asked, offline)
+            if not is_background or monotonic_s() >= self._quiet_until:
+                await self._ask(asked, offline)
+                is_quiet = not any(row.bytes_per_s for told in self._heard.answers.values() for row in told.downloads)
+                self._quiet_until = monotonic_s() + QUIET_S if is_quiet and not is_only_here else 0.0
         found = self._heard.select(sites + offline)
         rows = [row for row in mark_upload_limits(found.answers) if row.kind == kind]
+        self._mark_older_releases(rows)
         pending = [row for told in found.answers.values() for row in told.pending if kind == "model"]
         unserved = [row for told in found.answers.values() for row in told.unserved if kind == "model"]
         return DownloadList(
@@ -125,6 +136,25 @@ class Downloads:
             not_asked=len(sites) - len(asked),
             unanswered=found.list_unanswered(),
         )
+
+    def _mark_older_releases(self, rows: list[Download]) -> None:
+        """Sites of earlier releases keep trying a file that is too large for them, and do not say so."""
+        older = [row for row in rows if row.received_bytes is None and row.total_bytes > OLDER_BLOB_BYTES_MAX]
+        too_large = set(filter(self._has_large_file, {f"{row.name}:{row.version}" for row in older}))
+        for row in older:
+            if f"{row.name}:{row.version}" in too_large:
+                row.waits_for = "older release"
+                row.why = f"it needs an upgrade: its release takes files of up to {OLDER_BLOB_BYTES_MAX >> 30} GiB"
+
+    def _has_large_file(self, model: str) -> bool:
+        """Whether this site has a file of the version that earlier releases refuse."""
+        entry = self._site.catalog.get(Key("model", model))
+        if entry is not None and isinstance(version := entry.body, ModelVersion):
+            for digest in version.blobs:
+                with suppress(NotFound):
+                    if self._blobs.size(digest) > OLDER_BLOB_BYTES_MAX:
+                        return True
+        return False
 
     def _lacking(self, model: str) -> set[str]:
         """The members that the model's deployment selects, and that do not serve its version yet."""
@@ -163,6 +193,7 @@ class Downloads:
 
         async def show(request: web.Request) -> web.Response:
             kind, name = request.query.get("kind", "model"), request.query.get("name", "")
-            return answer(await self.of_fleet(kind, name, is_only_here=request.query.get("here") == "1"))
+            is_only_here, is_background = (request.query.get(key) == "1" for key in ("here", "background"))
+            return answer(await self.of_fleet(kind, name, is_only_here=is_only_here, is_background=is_background))
 
         return [PageRoute("viewer", web.get("/1/downloads", no_data(show)))]

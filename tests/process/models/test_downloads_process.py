@@ -2,13 +2,19 @@
 
 import re
 import time
+from dataclasses import replace
 
 import aiohttp
 import pytest
 from chromium import Chromium
-from daemon_cluster import admit, found, running, scratch, start_together, wait_for
+from daemon_cluster import admit, found, patient, running, scratch, start_together, wait_for
+from large_transfers import write_large_model
 from serving_site import MAGIKA
 
+from agent.cli.models.formats.registry import read_push_options
+from agent.cli.models.push import push_model
+from agent.cli.parser import parse
+from agent.cli.shared.caller import command_caller
 from agent.drivers.system.clock import wall_s
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -54,3 +60,25 @@ async def test_the_progress_of_each_site_is_shown_in_the_terminal_and_the_web_ui
                     await browser.until("document.querySelector('.downloads').hidden")
                 finally:
                     await browser.close()
+
+
+def test_commands_wait_while_bytes_flow_and_say_what_limits_them(tmp_path, capsys) -> None:
+    model = write_large_model(tmp_path / "table", 24)
+    with scratch() as folder:
+        hub = found(folder, "hub")
+        hub.configure("[serving]\nblob_bytes_per_s = 1_000_000")
+        shop = admit(hub, "shop")
+        with running(hub, shop):
+            start_together(hub, shop)
+            words = ["model", "push", str(model), "--name", "table", "--version", "1", "--everywhere"]
+            hard = hub.cli(*words, "--timeout", "8", ok=False)
+            assert (hard.returncode, "is not ready everywhere after 8 s\n" in hard.stderr) == (1, True)
+            assert re.search(r"table:1 fetching .* of 24.0 MiB .*iB/s, \d+ s left", shop.cli("status").stdout)
+            (download,) = [row["download"] for row in hub.json("model", "status")["sites"] if row["download"]]
+            assert 0 < download["bytes"] < download["total_bytes"]
+
+            args = parse([*words, "--config", str(hub.config)])
+            options = replace(read_push_options(args), patience=patient(7))
+            assert sorted(push_model(options, command_caller(args)).served.ready) == ["hub", "shop"]
+            limited = r"shop has .* of 24.0 MiB .* s left, limited by serving.blob_bytes_per_s at hub"
+            assert re.search(limited, capsys.readouterr().err)

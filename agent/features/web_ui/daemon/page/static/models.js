@@ -283,7 +283,7 @@ function showModel(place, site, name) {
   const calling = element("section", { class: "panel", hidden: true }, element("h3", {}, "Call it"), example.element);
   const tried = site.isAdmin() ? trial(site, name, () => example.load().then(() => (calling.hidden = false))) : null;
   const managing = managementPanels(site, name);
-  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element, missing), managing.versions, managing.placement, placement.element, plots, rollout.element, downloads.element);
+  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element, missing), downloads.element, managing.versions, managing.placement, placement.element, plots, rollout.element);
   let isFirst = true;
   place.append(
     element("p", {}, element("a", { href: "#/models" }, "All models"), " · ", element("a", { href: `#/history//${encodeURIComponent(name)}` }, "Its history")),

@@ -1,6 +1,7 @@
 // The first screen: what needs attention, the requests, the models, the sites and the jobs.
 
 import { deviceAttention } from "./device_attention.js";
+import { downloadsPanel } from "./downloads.js";
 import { badge, byName, element, explanation, number, percent, plural, setChildren, setText } from "./elements.js";
 import { jobsCard, streamsCard } from "./fleet_activity.js";
 import { modelStates, modelsPanel } from "./overview_models.js";
@@ -125,7 +126,7 @@ export function mount(root, site) {
   const summary = element("p", { class: "hint" });
   const failures = element("p", { class: "problem", role: "alert" });
   const errors = new Map(); // by what could not be read
-  const left = element("div", { class: "stack" }, models.element, jobsCard(site, (jobs) => learn("jobs", jobs)));
+  const left = element("div", { class: "stack" }, downloadsPanel(site, "model").element, models.element, jobsCard(site, (jobs) => learn("jobs", jobs)));
   const parts = element("div", { class: "stack" }, failures, problems.element, traffic.element, element("div", { class: "columns" }, left, sites.element), stepsPanel);
   root.append(element("div", { class: "bar summary" }, problems.status, summary), parts);
 
