@@ -1,5 +1,6 @@
 """Changes of a committee by an operator, and the reasons for refusing them."""
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import SimpleNamespace
@@ -39,7 +40,9 @@ class Machine:
     )
     committee: tuple[SiteId, ...] = (BERLIN, PARIS, ROME)
     value: Any = field(default_factory=lambda: SimpleNamespace(recoveries=0, round=4, epoch=2, parameters=None))
-    committee_change: Any = field(default_factory=lambda: SimpleNamespace(trouble="paris does not answer"))
+    committee_change: Any = field(
+        default_factory=lambda: SimpleNamespace(trouble="paris does not answer", is_transferring=False)
+    )
     is_over: bool = False
 
     @property
@@ -229,3 +232,15 @@ async def test_a_recovery_that_finds_the_end_says_so():
     site.identities.gone = {PARIS, ROME}
     with pytest.raises(Refused, match="is over"):
         await site.admin.recover(JOB, ("berlin",))
+
+
+async def test_a_change_is_awaited_while_its_parameters_travel(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(committees, "CHANGE_TIMEOUT_S", 0.001)
+    site = Site()
+    site.machine.committee_change.is_transferring = True
+    replacing = asyncio.create_task(site.admin.replace(JOB, "rome", "oslo"))
+    await asyncio.sleep(0.1)
+    assert not replacing.done()
+    site.machine.committee_change.is_transferring = False
+    with pytest.raises(Busy):
+        await replacing
