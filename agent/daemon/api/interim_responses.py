@@ -1,4 +1,8 @@
-"""Keeps a client waiting for an answer that may take hours."""
+"""Keeps a client waiting for an answer that may take hours.
+
+Unlike ``response_keepalive``, this leaves the status and the body as they are, so it also suits files, and routes whose
+clients expect a late error to have its status.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
