@@ -9,7 +9,7 @@ bytes; that entry has a size of 0.
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -31,10 +31,11 @@ from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import CALLER, RELAY
 from agent.gateway.rest.routes import Ports, Route, Undocumented
 from agent.logic.distribution.chunk_availability import READERS_MAX, ChunkAvailability, encode_holding
-from agent.logic.distribution.manifest import CHUNKS_MAX, Manifest
+from agent.logic.distribution.manifest import CHUNKS_MAX, Manifest, encode_head
 from agent.logic.identity.certificates import Identity
 from agent.wire import blob_stream
 from agent.wire.internal.transfers import BasesGranted, StreamedBlob
+from agent.wire.limits import CHUNK_BYTES
 from agent.wire.residency_matching import is_within
 
 if TYPE_CHECKING:
@@ -130,6 +131,8 @@ class BlobEndpoints:
         self._ways = Readers()
         """The readers again, by ``_way``, because a reader needs an audit entry for each relay that it uses."""
         self._reads = asyncio.Semaphore(READS_AT_ONCE)
+        self._parsing = asyncio.Lock()
+        """So that a manifest is read once, when all sites ask for a new blob at the same time."""
 
     def limit_rate(self, bytes_per_s: float) -> None:
         """Set the upload limit; chunks that wait already leave at the former rate."""
@@ -138,8 +141,11 @@ class BlobEndpoints:
             self._uploads = UploadQueue(bytes_per_s) if bytes_per_s else None
 
     async def manifest(self, request: web.Request) -> web.Response:
-        """Send the encoded manifest."""
+        """Send the encoded manifest. All who ask for a large one share the copy in memory, of up to 34 MiB."""
         digest = await self._allowed(request)
+        manifest = await self._read_manifest(digest)
+        if len(manifest.chunks.entries) > CHUNK_BYTES:
+            return web.Response(body=_in_pieces(manifest), content_type=_BYTES)
         async with self._reads:
             data = await asyncio.to_thread(self._store.read_manifest, digest)
         return web.Response(body=data, content_type=_BYTES)
@@ -272,7 +278,8 @@ class BlobEndpoints:
 
     async def _read_manifest(self, digest: Digest) -> Manifest:
         try:
-            return await asyncio.to_thread(self._store.manifest, digest)
+            async with self._parsing:
+                return await asyncio.to_thread(self._store.manifest, digest)
         except Corruption as error:  # as in ``chunk``
             self._control.blob_unreadable(digest)
             raise NotFound(f"blob {short(digest)} is not here") from error
@@ -293,6 +300,14 @@ class BlobEndpoints:
         del self._entries[key]
         if not entry.cancelled():
             entry.exception()  # all callers may be gone: asyncio need not log the exception then
+
+
+async def _in_pieces(manifest: Manifest) -> AsyncIterator[bytes]:
+    yield encode_head(manifest)
+    entries = manifest.chunks.entries
+    for start in range(0, len(entries), CHUNK_BYTES):
+        yield bytes(entries[start : start + CHUNK_BYTES])
+        await asyncio.sleep(0)  # a fast link would never make this wait, and requests would
 
 
 def _way(site: SiteId, relay: SiteId | None) -> bytes:

@@ -143,10 +143,14 @@ def build(pieces: Iterable[Buffer], chunk_bytes: int = CHUNK_BYTES) -> Manifest:
 
 def encode(manifest: Manifest) -> bytes:
     """Encode a manifest; the hash of the result is the blob's name."""
+    return b"".join((encode_head(manifest), manifest.chunks.entries))
+
+
+def encode_head(manifest: Manifest) -> bytes:
+    """Return what comes before ``ChunkHashes.entries`` in the encoded manifest."""
     packer = msgpack.Packer(buf_size=_HEAD_BYTES_MAX)
     sizes = packer.pack(manifest.bytes) + packer.pack(manifest.chunk_bytes)
-    head = packer.pack_array_header(_FIELDS) + sizes + packer.pack_array_header(len(manifest.chunks))
-    return b"".join((head, manifest.chunks.entries))
+    return packer.pack_array_header(_FIELDS) + sizes + packer.pack_array_header(len(manifest.chunks))
 
 
 def parse(digest: Digest, encoded: bytes) -> Manifest:

@@ -1,13 +1,19 @@
-"""The upload limit of blobs (access to them: process/test_forwarding_process)."""
+"""The upload limit of blobs, and large manifests (access to them: process/test_forwarding_process)."""
 
 import asyncio
+import hashlib
+import tracemalloc
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
 
 from agent.foundation.errors import Busy
 from agent.foundation.ids import Digest, SiteId
 from agent.gateway.rest import blob_serving as module
-from agent.gateway.rest.blob_serving import READER_S, Readers, UploadQueue
+from agent.gateway.rest.blob_serving import READER_S, BlobEndpoints, Readers, UploadQueue
+from agent.logic.distribution.manifest import ChunkHashes, Manifest, build, digest_of, encode
+from agent.wire.limits import CHUNK_BYTES
 
 BLOB = Digest(b"b" * 32)
 ONE, OTHER = SiteId(b"1" * 32), SiteId(b"2" * 32)
@@ -57,3 +63,32 @@ def test_readers_of_one_blob_are_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
         readers.note(BLOB, site, float(at_s))
     assert not readers.is_reading(BLOB, ONE, 2.0)
     assert readers.connections(BLOB, ONE, 2.0) == (2, 0), "never more than a holding can say"
+
+
+async def test_sites_that_fetch_a_large_manifest_together_share_one_copy_of_it(tmp_path) -> None:
+    count, sites = 1 << 18, 8
+    encoded = encode(Manifest(count * CHUNK_BYTES, CHUNK_BYTES, ChunkHashes(build([b"x"]).chunks.entries * count)))
+    digest = digest_of(encoded)
+    (tmp_path / "manifests").mkdir()
+    (tmp_path / "manifests" / digest.hex()).write_bytes(encoded)
+    blobs, app = BlobEndpoints(None, None, tmp_path, None, 0.0, ""), web.Application()
+
+    async def allowed(_request):
+        return digest
+
+    async def hash_of(response):
+        found = hashlib.sha256()
+        async for piece in response.content.iter_any():
+            found.update(piece)
+        return found.digest()
+
+    blobs._allowed = allowed
+    app.router.add_get("/", blobs.manifest)
+    async with TestClient(TestServer(app)) as client:
+        tracemalloc.start()
+        responses = await asyncio.gather(*(client.get("/") for _ in range(sites)))
+        hashes = [await hash_of(response) for response in responses]
+        _, peak_bytes = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+    assert hashes == [digest] * sites
+    assert peak_bytes < 3 * len(encoded)
