@@ -250,11 +250,11 @@ class PartialFile:
                 descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
                 self._file = os.fdopen(descriptor, "r+b", 0)
                 self._file.truncate(manifest.bytes)
-                held = ChunkSet(len(manifest.chunks), _intact_chunks(self._file, manifest, lambda: self._is_closed))
+                held = ChunkSet(len(manifest.chunks), _intact_chunks(self._file, manifest, self._is_cancelled))
                 self._map = self._files.map_path(self._digest).open("wb", 0)
                 self._bits = held.bitmap.copy()
                 _write_all(self._map, self._bits)
-                if self._is_closed:  # the file may have more than was found, so it must not be discarded
+                if self._is_cancelled():  # the file may have more than was found, so it must not be discarded
                     return held
         lacking = manifest.bytes - sum(map(manifest.length, held))
         try:
@@ -264,6 +264,10 @@ class PartialFile:
                 self._discard()
             raise
         return held
+
+    def _is_cancelled(self) -> bool:
+        """Whether another thread has called ``close``."""
+        return self._is_closed
 
     def _discard(self) -> None:
         """Delete the empty partial file, which would count against the quota."""
