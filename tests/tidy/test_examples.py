@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from agent.cli.parser import build
+from agent.cli.parser import build, find_command
 from agent.config.read import parse
 from agent.config.settings import SiteSettings
 from agent.daemon.core import site_questions
@@ -64,6 +64,9 @@ def test_commands_are_understood(example: Example, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(argparse.ArgumentParser, "error", fail)
     for words in commands(example.text):
         if words[0] == "demo":
+            continue
+        if words[0] == "help":  # it is answered before the parser sees it
+            assert words[1:] in ([], ["--all"], ["VERB"]) or find_command(words[1:])[1] == []
             continue
         try:
             PARSER.parse_args(words)

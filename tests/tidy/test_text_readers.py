@@ -58,6 +58,7 @@ MACHINES = {
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
     "cli/shared/demo_cluster.py": {"memory_bytes", "DemoSite.tail"},
     "cli/shared/context_choice.py": {"current_context"},
+    "cli/shared/local_site_reload.py": {"refresh_running_settings"},
     "cli/shared/contexts.py": {"load_context"},
     "cli/shared/last_login_site.py": {"find_first_site"},
     "cli/models/git_checkout.py": {"identify_repository"},  # Git's

@@ -25,7 +25,6 @@ from agent.cli.site.reload_and_restart import restart
 from agent.cli.trust.site_moves import move
 from agent.config.read import parse
 from agent.drivers.system import keystore
-from agent.drivers.system.file_locks import FileLock
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
 from agent.foundation.state_entries import StateFolder
 from agent.foundation.toml_writing import render_sections
@@ -90,6 +89,8 @@ class SiteOpening:
     def carry_out(self) -> None:
         """Open the site, which restarts for that; applications' connections wait meanwhile."""
         folder = self._folder
+        from agent.drivers.system.file_locks import FileLock  # noqa: PLC0415 - it imports only on Linux
+
         with FileLock(folder.change_lock), redirect_stdout(sys.stderr):
             if self._place:
                 print("Opening this site to the network; it restarts for that.", flush=True)

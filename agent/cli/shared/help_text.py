@@ -37,10 +37,9 @@ EVERYDAY = {
 MEANINGS = {
     "init": "setup bootstrap",
     "run": "start up server daemon launch",
-    "model push": "deploy publish upload",
+    "model push": "publish upload",
     "infer": "predict inference invoke query",
     "job submit": "train training fit finetune fine-tune",
-    "apply": "deploy",
     "status": "health",
     "members": "nodes",
 }

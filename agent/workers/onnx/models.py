@@ -23,22 +23,26 @@ from agent.drivers.hardware.sysfs_facts import memory_cgroup
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, Malformed
 from agent.foundation.frozen_struct import Struct
+from agent.foundation.memory_shortage import Shortage
 from agent.logic.serving.batch_selection import ROWS_MAX, BatchSizes
 from agent.logic.serving.onnx.map_and_sequence_rewriting import with_tensors_only
 from agent.wire.membership_records import Device
 from agent.workers.onnx.batch_safety import is_trusted, why_not_batched
 from agent.workers.onnx.scheduler import Runner, ScheduledModel
 from agent.workers.onnx.session_opening import SessionOpener
+from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.gpu_duties import DUTIES
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import Work
-from agent.workers.runtime.session import ModelSession
+from agent.workers.runtime.session import CPU_PROVIDER, ModelSession
 
 FILES_MAX = 8000
 """Most files of all models of one worker: each needs a descriptor, limited by ``sandbox.OPEN_FILES_MAX``. Large
 fleets have 500 models."""
 IDLE_AFTER_S = 60.0
 """Time without requests after which a session counts as idle."""
+CHECKED_FROM_BYTES = 1 << 30
+"""For smaller weights, what other processes take or free while they load counts as much as their own size."""
 LOW_MEMORY_SHARE = 0.05
 """Share of the machine's memory; with less available it is short of memory."""
 MEMORY_CHECK_EVERY_S = 30.0
@@ -105,6 +109,13 @@ class MemoryReader:
         spare = round(machine["MemAvailable"] - 2 * LOW_MEMORY_SHARE * machine["MemTotal"]) << 10
         left, limit = self._of_group()
         return min(spare, left) if limit else spare
+
+    def obtainable_bytes(self) -> int:
+        """Return how much more memory this process can take, with swap, before the kernel kills one."""
+        machine = _numbers(self._machine)
+        left, limit = self._of_group()
+        available = machine["MemAvailable"] << 10
+        return (min(available, left) if limit else available) + (machine.get("SwapFree", 0) << 10)
 
     def _of_group(self) -> tuple[int, int]:
         """Return what the control group has left, and its limit; zeros if it has none."""
@@ -273,6 +284,7 @@ class ModelLoader:
             self._runner.fail(work, error)
 
     def _open(self, source: Source, *, is_new: bool = False) -> Opened:
+        self._require_memory(source)
         before = self._memory.held_bytes()
         content = with_tensors_only(source.read())
         session, passed, is_fused = self._opener.first(source, content)
@@ -285,6 +297,17 @@ class ModelLoader:
             trim_heap()
             cost_bytes = max(0, self._memory.held_bytes() - before)
         return Opened(session, passed, cost_bytes, alone, is_fused, may_fuse)
+
+    def _require_memory(self, source: Source) -> None:
+        """Refuse weights that cannot fit. The kernel would end this process, and with it the site's other models."""
+        if source.weights is None or not {CPU_PROVIDER}.issuperset(source.providers):
+            return
+        needed = os.fstat(source.weights.descriptor).st_size
+        if needed >= CHECKED_FROM_BYTES and needed > (obtainable := self._memory.obtainable_bytes()):
+            raise LoadRefused(
+                f"{Shortage.HOST}: its weights take {needed / 2**30:.1f} GiB, and {obtainable / 2**30:.1f} are free",
+                mend="unload other models, or serve it at a site with more memory",
+            )
 
     def _start_serving(self, key: bytes, known: _KnownModel, opened: Opened) -> None:
         known.cost_bytes, known.is_fused = opened.cost_bytes, opened.is_fused

@@ -130,6 +130,13 @@ def test_a_changed_residency_ends_a_stream(sites: list[Daemon], tmp_path: Path) 
     check_that_it_ends_the_stream(sites, blob, "trust", "group", "EU", "DE", *secret)
 
 
+def test_a_site_stops_fetching_a_model_that_it_is_no_longer_to_serve(sites: list[Daemon], tmp_path: Path) -> None:
+    _, blob = begin(sites, tmp_path / "removed")
+    sites[0].cli("model", "remove", "removed", "--yes")
+    wait_for(lambda: not any(map(count_streams, sites)), 20, "the stream ends", sites)
+    assert not blob_path(sites[1], blob).exists()
+
+
 def test_a_revocation_ends_a_stream(sites: list[Daemon], tmp_path: Path) -> None:
     _, blob = begin(sites, tmp_path / "revoked")
     check_that_it_ends_the_stream(sites, blob, "site", "revoke", "paris", "--yes")

@@ -197,6 +197,14 @@ class BlobSearch:
                 self._pause_check_at = 0.0
             self._begin_queued(search)
 
+    def cancel(self, digests: Iterable[Digest]) -> None:
+        """End these searches and their fetches. The chunks that have arrived stay."""
+        ended = {digest: self._searches.pop(digest) for digest in digests if digest in self._searches}
+        for digest in ended:
+            self._emit(PauseFetch(digest))
+        for search in ended.values():
+            self._begin_queued(search)
+
     def is_running(self, digest: Digest) -> bool:
         """Whether a blob is being sought or fetched."""
         return digest in self._searches
@@ -278,12 +286,7 @@ class BlobSearch:
     def woke(self, now: float) -> None:
         """Pause the fetches whose hours have ended, and begin the tries that are due."""
         if now >= self._pause_check_at:
-            paused = {digest: search for digest, search in self._searches.items() if search.must_pause(now)}
-            for digest in paused:
-                del self._searches[digest]
-                self._emit(PauseFetch(digest))
-            for search in paused.values():
-                self._begin_queued(search)
+            self.cancel([digest for digest, search in self._searches.items() if search.must_pause(now)])
             self._pause_check_at = now + PAUSE_CHECK_S if self._searches else NEVER
         for digest, search in self._searches.items():
             if now >= search.retry_at:

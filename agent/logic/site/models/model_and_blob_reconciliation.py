@@ -5,7 +5,7 @@ before another site can request it.
 """
 
 import math
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -68,8 +68,8 @@ from agent.wire.membership_records import Device, Served, Signed, Stage
 from agent.wire.model_inventory import failing_key, handover_key
 from agent.wire.residency_matching import is_within
 
-SPACE_CHECKED_FROM_BYTES = 64 << 20
-"""For a smaller model it is enough that each file is checked by itself."""
+LARGE_MODEL_BYTES = 64 << 20
+"""For a smaller model it is enough that each file's space is checked by itself, and a needless download may finish."""
 LOOK_INTERVAL_S = 1.0
 """Least time between two placements: many members change at once when a cluster is in trouble."""
 
@@ -237,8 +237,19 @@ class SiteBlobs:
                 self._emit(replace(effect, may_finish=True))
             else:
                 self._emit(effect)
+        self._cancel_downloads(item.version for key, item in before.items() if key not in self.site_models.items)
         self.placement.count_memory({})
         self.serving_changed(now)
+
+    def _cancel_downloads(self, dropped: Iterable[ModelVersion]) -> None:
+        """Stop fetching large versions that are no longer wanted here, to free the link for their successors."""
+        large = (version for version in dropped if version.bytes >= LARGE_MODEL_BYTES)
+        if not (running := {digest for version in large for digest in version.blobs if self.search.is_running(digest)}):
+            return
+        wanted = (*(item.version for item in self.site_models.items.values()), *self.spare_files.list_kept())
+        running -= {digest for version in wanted for digest in version.blobs}
+        jobs = self._site_jobs.machines.values()
+        self.search.cancel(digest for digest in sorted(running) if not any(machine.needs(digest) for machine in jobs))
 
     def schedule_update(self, now: float) -> None:
         """Call ``update_models`` within ``LOOK_INTERVAL_S``, once for all changes until then."""
@@ -616,7 +627,7 @@ class SiteBlobs:
         if isinstance(effect, FetchBlob):
             fetched = (item.version for item in self.site_models.items.values() if item.needs_fetch)
             for version in (*fetched, *self.spare_files.list_kept()):
-                is_large = version.bytes >= SPACE_CHECKED_FROM_BYTES
+                is_large = version.bytes >= LARGE_MODEL_BYTES
                 if is_large and effect.digest in version.blobs and self.site_models.needed(version) == version.blobs:
                     effect = replace(effect, model_files=version.blobs, model_bytes=version.bytes)
                     break

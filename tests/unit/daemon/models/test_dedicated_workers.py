@@ -144,7 +144,8 @@ async def test_a_model_that_waits_for_another_one_tries_again_later_and_is_not_r
     await rig.workers.stop()
 
 
-async def test_a_process_that_starts_again_while_the_file_is_checked_gets_the_model_once(rig):
+async def test_a_process_that_starts_again_while_the_file_is_checked_gets_the_model_once(rig, monkeypatch):
+    monkeypatch.setattr("agent.drivers.blobs.blob_store.VERIFIED_FOR_S", -1.0)
     await rig.load()
     (first,) = rig.children
     first.says(UP)

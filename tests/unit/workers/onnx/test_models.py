@@ -21,9 +21,9 @@ from agent.workers.onnx import providers, session_opening
 from agent.workers.onnx.models import MemoryReader, ModelLoader
 from agent.workers.onnx.scheduler import Runner
 from agent.workers.onnx.session_opening import SessionOpener
+from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.model_files import Source, Weights
 from agent.workers.runtime.request_state import GatewayConnection, Work
-from agent.workers.runtime.session import LoadRefused
 from tests.unit.virtual_time import block_until
 from tests.unit.workers.fake_gateway import TURN
 
@@ -441,3 +441,15 @@ def test_second_sessions_give_way_to_other_models_and_when_memory_is_short(tape:
     models._evict_idle()
     assert ask_for_parallel(models, tape, b"a") == []
     assert [*tape.models] == [b"a", b"b", b"c"]
+
+
+def test_weights_beyond_the_free_memory_are_refused_before_they_are_read(tape: Tape, tmp_path: Path) -> None:
+    with (tmp_path / "weights").open("wb") as file:
+        file.truncate(250 << 30)
+    memory = MemoryReader()
+    if memory.obtainable_bytes() > 250 << 30:
+        memory.obtainable_bytes = lambda: 64 << 30
+    weights = Weights(os.open(tmp_path / "weights", os.O_RDONLY), bytes(32))
+    huge = replace(source(tmp_path, "huge"), weights=weights)
+    with pytest.raises(LoadRefused, match=r"memory does not suffice: its weights take 250\.0 GiB"):
+        ModelLoader(cast("Runner", tape), memory, 1).add(b"huge", huge)
