@@ -92,6 +92,9 @@ def arguments_of(order: Mapping[str, Any]) -> list[str]:
         raise UsageError("a name must be text that does not begin with a dash")
     if not isinstance(options, dict) or not options.keys() <= set(COMMANDS[command].split()):
         raise UsageError(f"in the web UI, the options of {command} are: {COMMANDS[command] or 'none'}")
+    # The command has the operator's socket. A site's own token needs no signature, and would outlast its admin.
+    if command == "app token create" and options.get("fleet") is not True:
+        raise UsageError("the web UI makes only tokens for the whole cluster", mend="run the command at the site")
     arguments = [*command.split(), *names]
     for name, given in options.items():
         for value in given if isinstance(given, list) else [given]:

@@ -46,3 +46,9 @@ def test_each_command_exists_and_the_page_can_name_no_file(command) -> None:
     assert "--admin-key" in found._option_string_actions
     given = [found._option_string_actions[f"--{name}"] for name in COMMANDS[command].split()]
     assert Path not in [action.type for action in (*given, *found._get_positional_actions())]
+
+
+@pytest.mark.parametrize("fleet", [{}, {"fleet": False}, {"fleet": []}])
+def test_it_makes_no_token_that_only_the_sites_operator_may_make(fleet) -> None:
+    with pytest.raises(UsageError, match="only tokens for the whole cluster"):
+        arguments_of({"command": "app token create", "names": ["till"], "options": {"scope": "infer:*", **fleet}})
