@@ -95,7 +95,14 @@ def arguments_of(order: Mapping[str, Any]) -> list[str]:
     # The command has the operator's socket. A site's own token needs no signature, and would outlast its admin.
     if command == "app token create" and options.get("fleet") is not True:
         raise UsageError("the web UI makes only tokens for the whole cluster", mend="run the command at the site")
-    arguments = [*command.split(), *names]
+    arguments = [*command.split(), *names, *_write_options(options)]
+    if len(whole := " ".join(arguments)) > ARGUMENT_CHARS_MAX or "\0" in whole:
+        raise UsageError(f"the command has more than {ARGUMENT_CHARS_MAX:,} characters, or a null character")
+    return arguments
+
+
+def _write_options(options: Mapping[str, Any]) -> list[str]:
+    arguments = []
     for name, given in options.items():
         for value in given if isinstance(given, list) else [given]:
             if not isinstance(value, str | bool):
@@ -104,8 +111,6 @@ def arguments_of(order: Mapping[str, Any]) -> list[str]:
                 raise UsageError("sites: expected names of sites")
             if value:
                 arguments.append(f"--{name}" if value is True else f"--{name}={value}")
-    if len(whole := " ".join(arguments)) > ARGUMENT_CHARS_MAX or "\0" in whole:
-        raise UsageError(f"the command has more than {ARGUMENT_CHARS_MAX:,} characters, or a null character")
     return arguments
 
 
