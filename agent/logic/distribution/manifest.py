@@ -150,7 +150,7 @@ def encode_head(manifest: Manifest) -> bytes:
     """Return what comes before ``ChunkHashes.entries`` in the encoded manifest."""
     packer = msgpack.Packer(buf_size=_HEAD_BYTES_MAX)
     sizes = packer.pack(manifest.bytes) + packer.pack(manifest.chunk_bytes)
-    return packer.pack_array_header(_FIELDS) + sizes + packer.pack_array_header(len(manifest.chunks))
+    return b"".join((packer.pack_array_header(_FIELDS), sizes, packer.pack_array_header(len(manifest.chunks))))
 
 
 def parse(digest: Digest, encoded: bytes) -> Manifest:

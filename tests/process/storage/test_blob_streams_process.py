@@ -1,6 +1,7 @@
 """Streams of large blobs between real sites: kills, damage, the upload limit, and what must end a stream."""
 
 import filecmp
+import hashlib
 import shutil
 import signal
 import time
@@ -66,9 +67,11 @@ def check_that_it_ends_the_stream(sites: list[Daemon], blob: str, *command: str)
     finally:
         sites[1].process.send_signal(signal.SIGCONT)
     wait_for(lambda: not any(map(count_streams, sites)), 15, "the stream ends", sites)
-    before = stored_chunks(sites[1], blob)
+    # The file itself: its map of chunks is written by the control process, which has yet to catch up.
+    partial = sites[1].state_dir / "blobs/partial" / blob
+    before = hashlib.sha256(partial.read_bytes()).digest()
     time.sleep(1.5)
-    assert stored_chunks(sites[1], blob) <= before
+    assert not partial.exists() or hashlib.sha256(partial.read_bytes()).digest() == before
     assert not blob_path(sites[1], blob).exists()
 
 
@@ -132,7 +135,7 @@ def test_a_changed_residency_ends_a_stream(sites: list[Daemon], tmp_path: Path) 
 
 def test_a_site_stops_fetching_a_model_that_it_is_no_longer_to_serve(sites: list[Daemon], tmp_path: Path) -> None:
     _, blob = begin(sites, tmp_path / "removed")
-    sites[0].cli("model", "remove", "removed", "--yes")
+    sites[0].cli("model", "remove", "removed:1", "--yes")
     wait_for(lambda: not any(map(count_streams, sites)), 20, "the stream ends", sites)
     assert not blob_path(sites[1], blob).exists()
 
