@@ -55,12 +55,12 @@ def summary_line(results: Path, words: str) -> str:
 
 
 def test_pages_show_caveats_but_not_goals(report: ModuleType, results: Path, capsys) -> None:
-    report.publish("blobs", {"": [report.row("time", 9.0, "s", 8.76) | {"note": "The disk was busy."}]})
+    report.publish("transfers", {"": [report.row("time", 9.0, "s", 8.76) | {"note": "The disk was busy."}]})
     assert "missed" in capsys.readouterr().out
-    assert "8.76" in (results / "blobs.json").read_text()
-    assert "8.76" not in (results / "blobs.md").read_text()
-    assert "The disk was busy." in (results / "blobs.md").read_text()
-    assert summary_line(results, "The disk was busy.").startswith("- [blobs](blobs.md)")
+    assert "8.76" in (results / "transfers.json").read_text()
+    assert "8.76" not in (results / "transfers.md").read_text()
+    assert "The disk was busy." in (results / "transfers.md").read_text()
+    assert summary_line(results, "The disk was busy.").startswith("- [transfers](transfers.md)")
 
 
 def test_every_headline_finds_its_figures(report: ModuleType) -> None:
