@@ -90,6 +90,17 @@ def simulated_cases() -> list[Row]:
             row(f"{what}: until the last site has it", outcome.last, "x"),
             row(f"{what}: most copies that cross into a region", max(outcome.crossed), "x"),
         ]
+    places = {1: 0, 2: 0, 3: 1, 4: 1, 5: 0, 6: 0}
+    small = Plan(6, 1024, regions=2, between_regions_s=0.16, placed=places, hidden=frozenset({5, 6}), access_s={5: 0.6})
+    outcome = SwarmWorld(small).run()
+    what = "256 MiB to 6 sites at 100 Mbit/s, 2 of them 160 ms away and 2 behind NAT"
+    rows += [
+        row(f"{what}: until the last site has it", outcome.last, "x"),
+        row(f"{what}: copies sent by the origin", outcome.sent[0], "x"),
+        row(f"{what}: copies that cross into the other region", outcome.crossed[1], "x"),
+        row(f"{what}: copies that cross back", outcome.crossed[0], "x"),
+        row(f"{what}: copies sent from behind NAT", sum(outcome.sent[5:]), "x"),
+    ]
     one_site = Plan(1, 1 << 20, megabits_per_s=25_000, round_trip_s=0.7, spread_s=0, message_chunks=64)
     cases = {
         "1 GiB to 16 sites at 100 Mbit/s, as one file": Plan(16, 4096),

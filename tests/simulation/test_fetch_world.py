@@ -10,6 +10,17 @@ from tests.effort import portion
 SEEDS = range(1, 1 + portion(4, 4))
 SLOW = Plan(20, 256, megabits_per_s=10)
 """One copy takes 54 s."""
+SHIPS = frozenset({5, 6})
+TWO_REGIONS = Plan(
+    6,
+    1024,
+    regions=2,
+    between_regions_s=0.16,
+    placed={1: 0, 2: 0, 3: 1, 4: 1, 5: 0, 6: 0},
+    hidden=SHIPS,
+    access_s={5: 0.6, 6: 0.05},
+)
+"""Two sites and two ships are with the origin. One copy takes 21 s, and the three open sites there must send five."""
 
 
 def run(plan: Plan, **changes) -> Outcome:
@@ -38,7 +49,47 @@ def test_a_tenth_of_the_sites_fail(seed):
 def test_a_model_crosses_into_each_region_about_once(sites, has_labels):
     outcome = run(SLOW, sites=sites, regions=3, has_labels=has_labels)
     assert max(outcome.crossed) < 1.3
+    assert outcome.crossed[0] < 0.05, "the origin is there"
+    assert outcome.sent[0] < 2.0
     assert outcome.last < 2.0
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("files", [1, 8])
+def test_in_a_small_cluster_nothing_crosses_back_and_ships_upload_nothing(files, seed):
+    outcome = run(TWO_REGIONS, files=files, chunks=1024 // files, seed=seed)
+    assert outcome.crossed[0] < 0.02
+    assert outcome.crossed[1] < 1.2
+    assert max(outcome.sent[ship] for ship in SHIPS) < 0.02
+    assert outcome.sent[0] < 2.0
+    assert outcome.last < 2.3
+
+
+def test_round_trips_alone_keep_a_satellite_link_from_uploading():
+    outcome = run(TWO_REGIONS, regions=1, placed={}, hidden=frozenset(), has_labels=False, has_coordinates=False)
+    assert outcome.sent[5] < 0.02
+    assert outcome.last < 2.0
+
+
+def test_sites_behind_nat_upload_if_they_are_the_majority():
+    outcome = run(SLOW, sites=8, hidden=frozenset(range(1, 9)))
+    assert outcome.sent[0] < 1.2
+    assert outcome.last < 1.5
+
+
+@pytest.mark.parametrize(
+    ("trouble", "last"), [({"failures": {0: 8.0}}, 2.0), ({"uplinks": {0: 0.3}}, 4.0), ({"uplinks": {0: 3.0}}, 4.0)]
+)
+def test_a_holder_in_another_region_takes_over_from_a_dead_or_slow_origin(trouble, last):
+    outcome = run(TWO_REGIONS, unlisted_holders=frozenset({4}), **trouble)
+    assert outcome.last < last
+    assert outcome.restarts == 0
+
+
+def test_sites_that_spare_the_origin_return_to_it_when_its_other_readers_die():
+    outcome = run(TWO_REGIONS, failures={1: 5.0, 2: 5.0})
+    assert outcome.last < 3.5, "the origin alone must send three copies"
+    assert outcome.restarts == 0
 
 
 def test_shards_take_no_longer_than_one_file():

@@ -5,9 +5,11 @@ from typing import Literal
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.state_machine_interface import Woke
 
-SourceRole = Literal["near", "far", "earlier partner", "later partner"]
+SourceRole = Literal["near", "far", "reserve", "spared", "far spared", "earlier partner", "later partner"]
 """``far``: in another region. A *partner* is a near site that fetches from other regions too; the partners divide that
-work in an order on which they agree."""
+work in an order on which they agree. ``reserve``: costlier to reach than one of the seeds, so it is used only while
+the other sources fail or are far slower. ``spared``: a seed whose uplink is better spent on sites that pass its chunks
+on to everybody, which this one does not."""
 
 WaitReason = Literal["no source", "sources fail", "sources lack the rest", "metered", "other sites"]
 """``metered``: only metered sources offer the rest, and they are still spared. ``other sites``: the rest is on its way

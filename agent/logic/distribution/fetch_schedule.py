@@ -222,6 +222,7 @@ class Fetch:
                 source.is_asked = False
                 self._failed(source, event.reason)
             case BytesArrived():
+                source.heard(0, self._now)
                 self._data_came()
             case ChunksFailed():
                 self._chunks_failed(source, event)
@@ -276,6 +277,7 @@ class Fetch:
             self._check_end()
         if (source := self._sources.get(event.source)) is None:
             return
+        source.heard(event.count, self._now)
         if source.failures:
             source.failures = 0
             self._choice.sources_changed()
@@ -296,7 +298,8 @@ class Fetch:
             self._effects.append(NearlyDone())
 
     def _could_send(self, source: Source) -> bool:
-        return not source.dropped and bool(source.in_flight or source.pieces & self._missing.unasked_pieces)
+        is_offering = source.role != "reserve" and source.pieces & self._missing.unasked_pieces
+        return not source.dropped and bool(source.in_flight or is_offering)
 
     def _data_came(self) -> None:
         self._data_at, self._dry_at, self._dry_spells = self._now, self._now + DRY_S, 0
@@ -405,13 +408,14 @@ class Fetch:
     def _may_ask_blindly(self, source: Source) -> bool:
         if self._is_small:
             return True
-        is_spared = source.role == "far" and len(self._sources) > 1
+        is_spared = source.is_distant and len(self._sources) > 1
         return not is_spared and source.name in list(self._sources)[:BLIND_SOURCES_MAX]
 
     def _request(self, source: Source, allowed: int) -> None:
         missing, window = self._missing, source.window
         if not missing.unasked_pieces:
-            if not source.in_flight and allowed == missing.all_pieces:
+            is_held_back = source.role == "reserve" and self._choice.is_held_back(source, self._now)
+            if not source.in_flight and (self._dry_spells or not is_held_back) and allowed == missing.all_pieces:
                 self._repeat_late_requests(source)
             return
         while source.in_flight + window.run_chunks <= window.size and len(source.runs) < RUNS_MAX:

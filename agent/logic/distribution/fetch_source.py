@@ -2,11 +2,15 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from math import inf
+from math import exp, inf
+from typing import Final
 
 from agent.logic.distribution.fetch_events import SourceRole
 from agent.logic.distribution.missing_chunks import ones
 from agent.logic.distribution.request_window import RequestWindow
+
+RECENT_S: Final = 3.0
+"""The time constant of a source's recent rate. It spans the pauses between the reports of a peer."""
 
 
 @dataclass(slots=True, eq=False)
@@ -55,6 +59,10 @@ class Source:
     in_flight: int = 0
     sent: int = 0
     """Chunks that came from it."""
+    heard_at: float = -inf
+    """When bytes of a chunk last came from it."""
+    recent_chunks: float = 0.0
+    """Those that had come until then, each with a weight that decays."""
     next_chunk: int = -1
     """The chunk after the last run."""
     left_to_others: int = 0
@@ -74,6 +82,30 @@ class Source:
     def is_peer(self) -> bool:
         """Whether it has answered, and fetches the blob too or has just done so."""
         return self.is_known and not self.is_seed
+
+    @property
+    def is_distant(self) -> bool:
+        """Whether its chunks cross between regions, or take a relay or a long link that could be avoided."""
+        return self.role in {"far", "far spared", "reserve"}
+
+    @property
+    def is_spared(self) -> bool:
+        """Whether it is a seed that this site leaves to others while they supply it as fast."""
+        return self.role in {"spared", "far spared"}
+
+    def heard(self, chunks: int, now: float) -> None:
+        """Note that bytes have come from it, which complete so many chunks."""
+        self.recent_chunks, self.heard_at = RECENT_S * self.recent_chunks_per_s(now) + chunks, now
+
+    def recent_chunks_per_s(self, now: float) -> float:
+        """Return what it has delivered lately, including the times when it had nothing to give."""
+        return self.recent_chunks * exp((self.heard_at - now) / RECENT_S) / RECENT_S
+
+    def silent_s(self, now: float) -> float:
+        """Return how long it has owed chunks, or its first answer, without sending anything."""
+        if self.runs:
+            return now - max(self.heard_at, self.runs[0].asked_at)
+        return now - self.asked_at if self.is_asked and not self.is_known else 0.0
 
     def chunks_per_s(self, now: float) -> float:
         """Return its measured rate, or less if its open requests are late; infinite if nothing is known."""

@@ -7,17 +7,21 @@
   sends any twice (like superseeding, Hoffman 2008, BEP 16).
 - A source in another region is asked only for pieces that no near source has, and within this site's part among its
   partners. That ends if the near sources are much slower.
+- A source in reserve is asked for nothing while another seed works, unless the other sources are much slower. Without
+  such a seed, it counts as one in another region.
+- A spared seed is asked for nothing while the other sources together are as fast as it was.
 - A site that is done with its part takes over the pieces that the others have left for too long.
 - A source that pays for its traffic is asked only for pieces that no other working source has.
 """
 
 from collections.abc import Collection
 from dataclasses import dataclass
+from math import expm1
 from statistics import median
 from typing import Final
 
 from agent.foundation.randomness import Rng
-from agent.logic.distribution.fetch_source import Source
+from agent.logic.distribution.fetch_source import RECENT_S, Source
 from agent.logic.distribution.missing_chunks import MissingChunks
 
 PATIENCE_S: Final = 0.5
@@ -37,13 +41,19 @@ SEED_FASTER_MIN: Final = 2.0
 """How many times faster than the peers together a shared seed must be to be asked for what they have. Otherwise its
 uplink is better spent on the model's next file."""
 
+SILENT_S: Final = 3.0
+"""A seed that owes an answer for so long is not counted on, so the sources in reserve take over."""
+
+MEASURING_CHUNKS: Final = 16
+"""The rate of a seed is known after so many chunks, or as soon as they queue. Before, the window limits it."""
+
 PARTNER_LAG_CHUNKS: Final = 8
 """A partner that has nothing when this site has got so many chunks is probably not fetching."""
 
 
 @dataclass(slots=True)
 class _Holdings:
-    """Sums over the working sources that are not metered."""
+    """Sums over the working sources that are not metered. Those in reserve count only for ``anywhere``."""
 
     held_by: list[int]
     """Element ``k``: the pieces that more than ``k`` peers have; the last is empty."""
@@ -66,7 +76,7 @@ class PieceChoice:
         """``sources`` is a live view."""
         self._missing, self._sources, self._rng = missing, sources, rng
         self._missing_at_first = missing.count
-        self._peers_due_at = now + FIRST_CHUNK_S
+        self._began_at, self._peers_due_at = now, now + FIRST_CHUNK_S
         self._summed: _Holdings | None = None
 
     def sources_changed(self) -> None:
@@ -85,13 +95,54 @@ class PieceChoice:
 
     def is_rationed(self, source: Source) -> bool:
         """Whether what the source may be asked for depends on other sources."""
-        return source.is_metered or source.part is not None or source.role == "far"
+        return source.is_metered or source.part is not None or source.is_distant or source.is_spared
+
+    def is_held_back(self, source: Source, now: float) -> bool:
+        """Whether a source is spared or in reserve, and the others do well enough."""
+        if source.is_spared:
+            return _is_measured(source) and self._rate_without(source, now) >= source.window.chunks_per_s
+        return source.role == "reserve" and self._has_working_seed(now) and not self._is_needed_for_speed(source, now)
+
+    def _rate_without(self, source: Source, now: float) -> float:
+        others = (other for other in self._sources if other is not source and other.role != "reserve")
+        weight = -expm1((self._began_at - now) / RECENT_S)  # the time before the fetch must not count
+        return sum(other.recent_chunks_per_s(now) for other in others) / weight if weight else 0.0
+
+    def _has_working_seed(self, now: float) -> bool:
+        """Whether a free source that is not in reserve has the whole blob, or may yet say so."""
+        return any(
+            (source.is_whole or not source.is_known) and source.silent_s(now) < SILENT_S
+            for source in self._sources
+            if not (source.role == "reserve" or source.is_metered or source.dropped or source.failures)
+        )
+
+    def _is_needed_for_speed(self, reserve: Source, now: float) -> bool:
+        if now < self._began_at + 2 * RECENT_S:  # the other sites are still beginning
+            return False
+        needed = SLOWER_MAX * self._rate_without(reserve, now)
+        if _is_measured(reserve):
+            return reserve.window.chunks_per_s > needed and self._outruns(reserve, SLOWER_MAX, now)
+        # Measuring costs traffic too, and is left out if it could not show the needed rate. A peer gets one chunk for
+        # that, since it mostly depends on the same slow seed.
+        round_trip_s = reserve.window.round_trip_s
+        if reserve.is_seed:
+            return reserve.sent + reserve.in_flight < MEASURING_CHUNKS and needed * round_trip_s < MEASURING_CHUNKS / 2
+        if not reserve.sent and any(other.in_flight for other in self._sources if other.role == "reserve"):
+            return False  # one at a time
+        return needed * round_trip_s < 1 and self._outruns(reserve, SLOWER_MAX, now)
 
     def rationed(self, source: Source, wanted: int, now: float, report_s: float) -> int:
         """Return the ``wanted`` pieces that are not left to other sites; ``report_s``: the age of peers' reports.
 
         If there are none, ``source.look_at`` says when to try again.
         """
+        if self.is_held_back(source, now):
+            return 0
+        if source.role == "reserve" and self._has_working_seed(now):
+            return wanted  # it is needed for its speed
+        return self._share_of(source, wanted, now, report_s)
+
+    def _share_of(self, source: Source, wanted: int, now: float, report_s: float) -> int:
         holdings = self._holdings()
         unseen = self._missing.unasked_pieces & ~holdings.held_by[0]
         if source.part is not None and holdings.has_peers and unseen:
@@ -100,12 +151,12 @@ class PieceChoice:
                     return wanted & source.part or wanted
                 source.look_at = min(source.look_at, self._peers_due_at)
             return self._own_or_overdue(source, wanted & unseen, source.part, now, report_s)
-        if source.role != "far":
+        if not source.is_distant:
             is_spared = source.part is not None and not unseen and not self._outruns(source, SEED_FASTER_MIN, now)
             return 0 if is_spared and any(other.in_flight for other in self._sources if other.is_peer) else wanted
         if self._outruns(source, SLOWER_MAX, now):
             return wanted
-        if holdings.has_own_near_seed or (holdings.has_near_seed and not unseen):
+        if source.role != "reserve" and (holdings.has_own_near_seed or (holdings.has_near_seed and not unseen)):
             return 0
         return self._own_or_overdue(source, wanted & ~holdings.at_near_peers, holdings.regional_part, now, report_s)
 
@@ -136,8 +187,14 @@ class PieceChoice:
         return wanted & source.overdue
 
     def _outruns(self, source: Source, factor: float, now: float) -> bool:
-        """Whether a source is so much faster than the near ones that are sending; True for a chunk that measures it."""
-        sending = [other for other in self._sources if other.role != "far" and other.in_flight and other is not source]
+        """Whether a source is so much faster than the closer ones that are sending; True for a chunk to measure it."""
+        sending = [
+            other
+            for other in self._sources
+            if other.in_flight
+            and other is not source
+            and (other.role != "reserve" if source.role == "reserve" else not other.is_distant)
+        ]
         if not sending:
             return False
         if not source.sent:
@@ -155,26 +212,31 @@ class PieceChoice:
             for source in self._sources
             if not (source.is_metered or source.dropped or source.failures >= METERED_AFTER_FAILURES)
         ]
-        found = _Holdings(
-            _count_holders([source.pieces for source in working if source.is_peer and not source.is_slow])
-        )
+        peers = [source for source in working if source.is_peer and source.role != "reserve" and not source.is_slow]
+        found = _Holdings(_count_holders([peer.pieces for peer in peers]))
         has_begun = self._missing_at_first - self._missing.count >= PARTNER_LAG_CHUNKS
         partners = []
         for source in working:
             found.anywhere |= source.pieces
+            if source.role == "reserve":
+                continue
             found.has_peers |= not source.is_seed
             found.has_peer_with_chunks |= source.is_peer and not source.is_empty
-            if source.role == "far" or source.is_slow:
+            if source.is_distant or source.is_slow:
                 continue
             if source.is_seed:
                 found.has_near_seed = True
                 found.has_own_near_seed |= source.part is None
             elif source.is_known:
                 found.at_near_peers |= source.pieces
-            if source.role != "near" and not (source.is_empty and has_begun):
+            if source.role.endswith("partner") and not (source.is_empty and has_begun):
                 partners.append(source.role)
         found.regional_part = self._missing.share(partners.count("earlier partner"), len(partners) + 1)
         return found
+
+
+def _is_measured(source: Source) -> bool:
+    return source.sent >= MEASURING_CHUNKS or source.window.is_queueing
 
 
 def _count_holders(sets: list[int]) -> list[int]:

@@ -37,6 +37,8 @@ class RequestWindow:
         """Smoothed time from the request of a chunk to its arrival."""
         self.chunks_per_s = 0.0
         """Smoothed rate while requests were open; 0: not measured."""
+        self.is_queueing = False
+        """The last chunk took more than two round trips, so the link limits that rate and not the window."""
 
     @property
     def size(self) -> int:
@@ -66,6 +68,7 @@ class RequestWindow:
         delay_s = max(delay_s, 1e-4)  # clocks are coarse
         if self._is_measured:
             self.answered(delay_s)
+        self.is_queueing = self.delay_s is not None and delay_s > 2 * self.round_trip_s  # the first has a handshake
         weight = 1.0 if self.delay_s is None else min(1.0, count / (self._size + 2))
         self.delay_s = weight * delay_s + (1 - weight) * (self.delay_s or 0.0)
         self.chunks_per_s += weight * (ahead / delay_s - self.chunks_per_s)

@@ -33,6 +33,8 @@ class Host:
     region: int
     streams: bool = True
     is_liar: bool = False
+    access_s: float = 0.0
+    """Added to each of its round trips."""
     maps: dict[Digest, bytearray] = field(default_factory=dict)
     """The chunks of each blob whose manifest is here."""
     readers: dict[Digest, dict[SiteId, float]] = field(default_factory=dict)

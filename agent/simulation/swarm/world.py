@@ -47,8 +47,14 @@ class Plan:
     regions: int = 1
     """Site ``n`` is in region ``n % regions``."""
     between_regions_s: float = 0.1
+    placed: Mapping[int, int] = field(default_factory=dict)
+    """The regions of the sites that differ."""
+    access_s: Mapping[int, float] = field(default_factory=dict)
+    """What a slow access link, such as a satellite's, adds to all round trips of a site."""
     has_labels: bool = True
     """Otherwise only measured round trips show the regions."""
+    has_coordinates: bool = True
+    """False: a new cluster, whose network coordinates have not settled."""
     spread_s: float = 1.0
     """The sites hear of the model within so long."""
     failing_share: float = 0.0
@@ -184,14 +190,16 @@ class SwarmWorld:
         plan = self._plan
         up, down = (rates.get(number, plan.megabits_per_s) * 1e6 / 8 for rates in (plan.uplinks, plan.downlinks))
         link = Link(self.time, up, down)
-        return Host(site, link, number % plan.regions, number not in plan.not_streaming, number in plan.liars)
+        region, streams = plan.placed.get(number, number % plan.regions), number not in plan.not_streaming
+        return Host(site, link, region, streams, number in plan.liars, plan.access_s.get(number, 0.0))
 
     def round_trip_s(self, one: Host, other: Host) -> float:
         """The round trip between two idle sites."""
-        return self._plan.round_trip_s if one.region == other.region else self._plan.between_regions_s
+        between_s = self._plan.round_trip_s if one.region == other.region else self._plan.between_regions_s
+        return one.access_s + between_s + other.access_s
 
     def _measure_coordinates(self) -> dict[SiteId, bytes]:
-        if self._plan.has_labels:
+        if self._plan.has_labels or not self._plan.has_coordinates:
             return {}
         positions = {site: Position(self.rng) for site in self._ids}
         for site in self._ids * PROBES:

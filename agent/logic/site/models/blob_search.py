@@ -369,20 +369,22 @@ class BlobSearch:
         return Choice(list(dict.fromkeys(sources)), [], {}, is_in_front)
 
     def _choose_in_swarm(self, digest: Digest, search: _Search, widenings: int) -> Choice:
-        seeds = self._seeds(digest, search)
-        fetchers = self._fetching(search.leads, seeds)
-        regions = self._regions([*seeds, *fetchers])
-        swarm = Swarm(self._swim.record.site, fetchers, seeds, regions, {site: self._cost(site) for site in regions})
+        swarm = self._swarm(search.leads, self._seeds(digest, search))
         return choose_sources(swarm, WIDENING ** min(max(widenings, 0), WIDENINGS_MAX), self._best, self._rng)
 
     def _roles_among_few(self, search: _Search, sources: Sequence[SiteId]) -> dict[SiteId, SourceRole]:
         if not search.is_large:
             return {}
-        leads, me = search.leads, self._swim.record.site
-        seeds = self._living((*leads.origins, *leads.holders()))
+        leads = search.leads
+        swarm = self._swarm(leads, self._living(dict.fromkeys((*leads.origins, *leads.holders()))), sources)
+        partners = [site for site in swarm.fetchers if site == swarm.me or not self._is_metered(site)]
+        return roles_of(sources, partners, swarm)
+
+    def _swarm(self, leads: LocationHints, seeds: Sequence[SiteId], others: Sequence[SiteId] = ()) -> Swarm:
         fetchers = self._fetching(leads, seeds)
-        partners = [site for site in fetchers if site == me or not self._is_metered(site)]
-        return roles_of(sources, me, partners, self._regions(dict.fromkeys((*seeds, *fetchers, *sources))))
+        regions = self._regions(dict.fromkeys((*seeds, *fetchers, *others)))
+        costs = {site: self._cost(site) for site in regions}
+        return Swarm(self._swim.record.site, fetchers, seeds, regions, costs, self._swim.distance_s)
 
     def _fetching(self, leads: LocationHints, seeds: Sequence[SiteId]) -> list[SiteId]:
         """This site and the living others that fetch the file by now, in their order."""

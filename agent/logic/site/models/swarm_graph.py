@@ -9,17 +9,21 @@ Each site derives the same graph from the order of the sites that want the file,
   other regions. Entries and the sites of seeded regions form a second such graph, whose front reads the seeds.
 
 Sites that are metered or behind NAT read from the graph, but are no part of it while there are enough others.
+
+A site that reads a seed keeps those sources in *reserve* that cost more to reach than this seed. So some sites
+pass nothing on to the seed's region. They *spare* the seed, and read the sites that do.
 """
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from math import gcd
+from math import gcd, inf
 from random import Random
 from typing import Final
 
 from agent.foundation.ids import SiteId
 from agent.logic.distribution.fetch_events import SourceRole
-from agent.logic.site.models.site_regions import Region
+from agent.logic.site.models.site_regions import RADIUS_S, Region
 
 FRONT: Final = 8
 """Readers of a lone seed. With fewer, slow ones would hold up all; with more, each chunk would leave it later."""
@@ -31,6 +35,12 @@ With more, a chunk waits longer at each site."""
 ENTRIES: Final = 4
 """Of one region; several, because some may be slow or gone."""
 FAR_NEIGHBORS_MIN: Final = 4
+
+DETOUR_FACTOR, DETOUR_S = 2.0, 2 * RADIUS_S
+"""A source is distant if its round trip exceeds so many times the seed's, and so much more. That finds satellite links,
+and regions that neither labels nor coordinates show yet. Sites on like links are never distant from each other."""
+LAN_S: Final = 0.003
+"""A site behind NAT that answers so fast is in the same network, and needs no relay."""
 
 OPEN, HIDDEN, METERED = range(3)
 """What it costs to upload: nothing, a relay's bandwidth, or money."""
@@ -46,7 +56,9 @@ class Swarm:
     seeds: Sequence[SiteId]
     regions: Mapping[SiteId, Region]
     costs: Mapping[SiteId, int]
-    """``OPEN``, ``HIDDEN`` or ``METERED`` for each fetcher and seed."""
+    """``OPEN``, ``HIDDEN`` or ``METERED`` for each site in ``regions``."""
+    distance_s: Callable[[SiteId], float | None] = lambda _: None
+    """The round trip from this site, if it is known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,21 +118,68 @@ def choose_sources(
     essential = [site for site in dict.fromkeys((*seeds, *mates, *far)) if site != me]
     chosen = [*essential, *(site for site in neighbors if site not in essential)]
     partners = [site for site in lines[home] if site == me or site in mates]
-    roles, spares = roles_of(chosen, me, partners, swarm.regions), [site for site in near if site not in (me, *chosen)]
+    roles, spares = roles_of(chosen, partners, swarm), [site for site in near if site not in (me, *chosen)]
     return Choice(essential, chosen[len(essential) :], roles, bool(seeds), spares)
 
 
-def roles_of(
-    sources: Sequence[SiteId], me: SiteId, partners: Sequence[SiteId], regions: Mapping[SiteId, Region]
-) -> dict[SiteId, SourceRole]:
+def roles_of(sources: Sequence[SiteId], partners: Sequence[SiteId], swarm: Swarm) -> dict[SiteId, SourceRole]:
     """Return the roles other than ``near``; ``partners`` are in the agreed order, and include this site."""
+    me, regions = swarm.me, swarm.regions
     roles: dict[SiteId, SourceRole] = {site: "far" for site in sources if regions[site] != regions[me]}
-    if roles:
+    roles |= dict.fromkeys(_reserves(sources, swarm), "reserve")
+    for seed in _spared_seeds(sources, partners, swarm):
+        if roles.get(seed) != "reserve":
+            roles[seed] = "far spared" if seed in roles else "spared"
+    if any(regions[site] != regions[me] for site in sources):
         place = partners.index(me)
         for at, site in enumerate(partners):
             if site in sources and site not in roles:
                 roles[site] = "earlier partner" if at < place else "later partner"
     return roles
+
+
+def _reserves(sources: Sequence[SiteId], swarm: Swarm) -> list[SiteId]:
+    """Return the sources that cost more to reach than an open seed among them."""
+    regions, costs, home = swarm.regions, swarm.costs, swarm.regions[swarm.me]
+    seeds = [site for site in sources if site in swarm.seeds and costs[site] == OPEN]
+    if not seeds:
+        return []
+    is_seeded = any(regions[seed] == home for seed in seeds)
+    distances = {site: distance_s for site in sources if (distance_s := swarm.distance_s(site)) is not None}
+    seed_s = min((distances[seed] for seed in seeds if seed in distances), default=inf)
+    spares_hidden = _has_enough_open(swarm)
+
+    def is_reserve(site: SiteId) -> bool:
+        is_abroad = regions[site] != home
+        if not (is_seeded or is_abroad):  # the alternative is to cross between regions once more
+            return False
+        is_relayed = costs[site] == HIDDEN and distances.get(site, inf) > LAN_S
+        is_detour = site not in seeds and distances.get(site, 0.0) > DETOUR_FACTOR * seed_s + DETOUR_S
+        return (is_seeded and is_abroad) or (is_relayed and spares_hidden) or is_detour
+
+    return [site for site in sources if costs[site] != METERED and is_reserve(site)]
+
+
+def _spared_seeds(sources: Sequence[SiteId], partners: Sequence[SiteId], swarm: Swarm) -> list[SiteId]:
+    """Return the seeds that this site leaves to the open sites of their region, which it reads too."""
+    me, regions, costs = swarm.me, swarm.regions, swarm.costs
+    supplied = {regions[site] for site in sources if site in swarm.fetchers and costs[site] == OPEN}
+    is_leaf = costs[me] == METERED or (costs[me] == HIDDEN and _has_enough_open(swarm))
+    is_first = me == min(partners, key=costs.__getitem__)  # its region must not depend on slow sites abroad
+    return [
+        seed
+        for seed in sources
+        if seed in swarm.seeds
+        and costs[seed] == OPEN
+        and regions[seed] in supplied
+        and (is_leaf if regions[seed] == regions[me] else not is_first)
+    ]
+
+
+def _has_enough_open(swarm: Swarm) -> bool:
+    """Whether the sites behind NAT are so few that their uplinks are not needed."""
+    counts = Counter(swarm.costs[site] for site in (*swarm.seeds, *swarm.fetchers))
+    return counts[HIDDEN] <= counts[OPEN]
 
 
 def _uploaders(line: list[SiteId], costs: Mapping[SiteId, int]) -> list[SiteId]:
