@@ -23,6 +23,7 @@ OTHER_RENAMES = {
     "drivers/system/keystore.py": 1,
     "installer/version_folders.py": 2,  # a folder and a link
     "cli/jobs/dry_run_simulation.py": 2,  # from here on: large working files
+    "cli/models/hugging_face/resumable_download.py": 1,
     "daemon/storage/database_copy.py": 1,
     "drivers/training/aggregation_process.py": 2,
     "features/launcher/drivers/launched_round.py": 1,
@@ -39,6 +40,7 @@ OTHER_RENAMES = {
 }
 OTHER_SYNCS = {
     "cli/cluster/audit.py": 1,  # from here on: new files
+    "cli/models/hugging_face/resumable_download.py": 1,
     "features/backups/cli/backup.py": 1,
     "features/backups/cli/restore.py": 1,
     "drivers/blobs/file_writing.py": 2,

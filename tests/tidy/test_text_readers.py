@@ -38,6 +38,7 @@ READERS = {
 They or their callers decode it with ``decode_text``, ``plain_pem`` or ``encoding_of``.
 """
 MACHINES = {
+    "cli/models/hugging_face/resumable_download.py": {"_fetch_blob"},  # its own download
     "workers/data/local_data.py": {"_persons_of_files"},  # the learning worker
     "cli/doctor/machine.py": {"_seccomp"},  # from here on: the kernel
     "cli/shared/standard_streams.py": {"_null"},

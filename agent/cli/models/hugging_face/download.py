@@ -92,6 +92,8 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
     import huggingface_hub as hub  # noqa: PLC0415 - it takes half a second
     from huggingface_hub import constants  # noqa: PLC0415
 
+    from agent.cli.models.hugging_face.resumable_download import download  # noqa: PLC0415
+
     with contextlib.ExitStack() as stack:
         stack.enter_context(_TELEMETRY.switched_off(constants))
         with _explained(reference):
@@ -112,11 +114,11 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
             _require_space(cache, repository, sum(names[name] for name in missing))
             for name in missing:
                 with _explained(reference):
-                    cached = client.hf_hub_download(repository, name, revision=about.sha)
-                    _link(Path(cached).resolve(), folder / name)
+                    cached = download(client, repository, about.sha, listed[name])
+                    _link(cached.resolve(), folder / name)
 
-        listed = ((file.rfilename, file.size or 0) for file in about.siblings or ())
-        names = {name: length for name, length in listed if _stays_inside(name)}
+        listed = {file.rfilename: file for file in about.siblings or ()}
+        names = {name: file.size or 0 for name, file in listed.items() if _stays_inside(name)}
         try:
             choose = fetch_base if use.is_base or use.needs_folder else fetch_needed
             path = choose(names, wanted, fetch, folder)
@@ -181,5 +183,5 @@ def _explained(reference: str) -> Iterator[None]:
         raise AtollError(
             f"{reference} cannot be downloaded",
             why=clean(f"{kind}: {' '.join(str(error).split()):.{REASON_CHARS_MAX}}"),
-            mend="try again, which keeps the finished files; or download it elsewhere, and push the directory",
+            mend="try again, which resumes the download; or download it elsewhere, and push the directory",
         ) from None
