@@ -236,7 +236,7 @@ def _outputs(returned: Any) -> Mapping[str, Any]:
 
 def _field(name: str, annotation: Any, what: str) -> tuple[TensorSpec, Kind]:
     """Return the tensor and the kind of an input or output; ``what``: its name in errors."""
-    annotation = _plain(annotation)
+    annotation = plain_annotation(annotation)
     kind = _kind(annotation)
     if kind != "tensor":
         return TensorSpec(name, DATATYPES["BYTES"], (1,)), kind
@@ -248,13 +248,13 @@ def _field(name: str, annotation: Any, what: str) -> tuple[TensorSpec, Kind]:
     return spec, kind
 
 
-def _plain(annotation: Any) -> Any:
+def plain_annotation(annotation: Any) -> Any:
     """Return the annotation without ``Annotated``, and ``X`` for ``X | None``."""
     if get_origin(annotation) is typing.Annotated:
-        return _plain(get_args(annotation)[0])
+        return plain_annotation(get_args(annotation)[0])
     if get_origin(annotation) in (typing.Union, types.UnionType):
         others = [arg for arg in get_args(annotation) if arg is not types.NoneType]
-        return _plain(others[0]) if len(others) == 1 else annotation
+        return plain_annotation(others[0]) if len(others) == 1 else annotation
     return annotation
 
 
@@ -268,7 +268,7 @@ def _kind(annotation: Any) -> Kind:
 
 def _json_type(annotation: Any) -> type | None:
     """Return what JSON becomes in Python for this annotation; None: anything."""
-    plain = _plain(annotation)
+    plain = plain_annotation(annotation)
     plain = dict if typing.is_typeddict(plain) else get_origin(plain) or plain
     return next((kind for kind in (bool, int, float, list, dict) if kind is plain), None)
 
@@ -280,7 +280,7 @@ def _value_types_note(parameters: Iterable[inspect.Parameter]) -> dict[str, str]
 
 def _value_type(annotation: Any) -> str:
     """Return the annotation as ``value_types_of`` does; empty unless it is a plain value, or lists of them."""
-    plain = _plain(annotation)
+    plain = plain_annotation(annotation)
     if get_origin(plain) in (list, Sequence) and get_args(plain):
         return (item := _value_type(get_args(plain)[0])) and f"{item}[]"
     name = next((kind.__name__ for kind in (bool, int, float, str) if kind is plain), "")

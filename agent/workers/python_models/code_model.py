@@ -15,18 +15,21 @@ from typing import Any
 
 from agent.drivers.system.extras import package_advice
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import REQUIREMENTS
+from agent.logic.bundles.fixed_packages import FIXED
 from agent.logic.serving.error_responses import DeadlineExceeded, error_of
 from agent.logic.serving.python_function_signature import FUNCTION, MODELS, CodeSignature, read_signature
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.python_models.cancellation import Interruption, RequestCancelled, RequestOver
 from agent.workers.python_models.function_model import WHY_CHARS_MAX, CodeFailed, FunctionModel
 from agent.workers.python_models.model_to_model_calls import ModelCallClient, ModelCallFailed, Models
+from agent.workers.python_models.pandas_arguments import to_pandas
+from agent.workers.python_models.pandas_parameters import find_pandas_parameters
 from agent.workers.runtime.exceptions import LoadRefused, Terminated
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 
 LOAD_S_MAX = 300.0
 """Time for running the source and the golden question: a small machine imports PyTorch in a minute."""
-INSTALL = "install the package at this site, into the agent's environment, and restart the agent"
 _CONFINED = "The code of models has no network, starts no programs and processes, and writes no files."
 _END = object()
 _RETRYABLE = (429, 503, 504)
@@ -57,17 +60,28 @@ class CodeModel(FunctionModel):
             why = f"{type(error).__name__}: {error}"
             if isinstance(error, RequestOver):
                 why = f"it does not end within {LOAD_S_MAX:g} s"
-            mend = (package_advice(error.name) or INSTALL) if isinstance(error, ModuleNotFoundError) else ""
+            mend = self._advise_package(error) if isinstance(error, ModuleNotFoundError) else ""
             raise LoadRefused(f"the model's code fails{where}", why=why[:WHY_CHARS_MAX], mend=mend) from None
         self._answer = self._function()
         try:
             super().__init__(self._declare(name, version))
         except UsageError as error:
             raise LoadRefused(f"{module.main}: {error}") from None
-        self._calls = calls
+        self._calls, self._pandas = calls, find_pandas_parameters(self._answer)
 
     def _load(self) -> None:
         self._module.run()
+
+    def _advise_package(self, error: ModuleNotFoundError) -> str:
+        """Return how the code gets a module; a package that is published with the model reaches every site."""
+        here = package_advice(error.name) or "install it into the agent's environment, and restart the agent"
+        if (error.name or "").partition(".")[0] in {*FIXED.values()} - {"google"}:  # other packages share that name
+            return here
+        return f"name its package in {REQUIREMENTS} in the model's directory, and push that; or, at each site, {here}"
+
+    def _value(self, name: str, element: memoryview | str) -> Any:
+        value = super()._value(name, element)
+        return to_pandas(value, name, self._pandas[name]) if name in self._pandas else value
 
     def _declare(self, name: str, version: str) -> CodeSignature:
         return read_signature(self._answer, name, version)

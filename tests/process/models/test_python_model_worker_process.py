@@ -337,6 +337,7 @@ def test_code_that_fails_is_refused_with_its_reason(tmp_path: Path) -> None:
     assert isinstance(refused, ModelRefused)
     assert refused.reason == (
         "the model's code fails at serve.py:2; ModuleNotFoundError: No module named 'missing_library'"
-        "; install the package at this site, into the agent's environment, and restart the agent"
+        "; name its package in requirements.txt in the model's directory, and push that"
+        "; or, at each site, install it into the agent's environment, and restart the agent"
     )
     process.end()

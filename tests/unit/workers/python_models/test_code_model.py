@@ -178,8 +178,10 @@ def answer(text: str) -> str:
 
 
 def test_the_package_that_code_lacks_is_to_be_installed(load: Load) -> None:
-    with pytest.raises(LoadRefused, match=r"No module named 'nowhere'; install the package at"):
+    with pytest.raises(LoadRefused, match=r"No module named 'nowhere'; name its package in requirements\.txt"):
         load("import nowhere")
+    with pytest.raises(LoadRefused, match=r"'PIL\.nowhere'; run "):  # a model cannot bring its own Pillow
+        load("import PIL.nowhere")
 
 
 def test_clients_learn_which_model_the_code_did_not_find(load: Load) -> None:
