@@ -7,7 +7,7 @@ from agent.cli.serve.access import Access, page_link
 from agent.cli.serve.example_probe import Example
 from agent.cli.serve.local_site import LocalSite
 from agent.cli.shared.config_lookup import is_default_site
-from agent.cli.shared.local_site_folder import LocalSiteFolder
+from agent.cli.shared.local_site_folder import LocalSiteFolder, list_member_sites, name_sites
 from agent.cli.shared.output import clean
 from agent.foundation.errors import NotFound
 
@@ -51,10 +51,21 @@ def print_site(site: LocalSite, access: Access, *, can_add_sites: bool) -> None:
         print(f"web UI     {link}")
         print(f"           the link works once; `atoll ui{option}` prints another")
     print(f"commands   such as `atoll status{option}` work in another terminal")
-    if folder.cluster_settings.exists():
+    if folder.is_in_cluster():
         print(f"cluster    this site is open to the others, which `atoll members{option}` lists")
+    elif joined := name_sites(list_member_sites()):
+        print(f"separate   this site is not {joined}, and the sites of that cluster do not get the model")
     if can_add_sites:
         print(f"more sites `atoll site add NAME{option}` prints the command for another machine")
+
+
+def describe_staying_model(folder: LocalSiteFolder, model: str) -> str:
+    """Return what the end of ``atoll serve`` means for a cluster's model."""
+    undeploy = shlex.join(["atoll", "model", "undeploy", model, *_config_option(folder)])
+    return (
+        f"atoll: {model} stays in service at the cluster's sites, and at this one whenever it runs;"
+        f" to end that, run `{undeploy}` while it does"
+    )
 
 
 def _config_option(folder: LocalSiteFolder) -> list[str]:

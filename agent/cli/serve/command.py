@@ -58,8 +58,20 @@ def serve(args: argparse.Namespace) -> int:
                 return _chat(served)
             served.wait()
     finally:
-        served.stop()
+        _stop(served)
     return 0
+
+
+def _stop(served: "ServedModel") -> None:
+    from agent.cli.serve.announcement import describe_staying_model  # noqa: PLC0415 - it imports only on Linux
+
+    folder = served.site.folder
+    # Its command depends on which site runs.
+    staying = describe_staying_model(folder, served.name) if folder.is_in_cluster() else ""
+    served.stop()
+    if staying:
+        with suppress(OSError):  # the terminal may be gone
+            print(staying, file=sys.stderr)
 
 
 def _find_mistake(args: argparse.Namespace) -> UsageError | None:

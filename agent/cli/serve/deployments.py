@@ -43,10 +43,15 @@ def is_deployed(site: LocalSite, name: str, fingerprint: str) -> bool:
 
 
 def withdraw_unused(site: LocalSite, *others: str) -> None:
-    """Free the memory of the models of earlier users, and of ``others``. Hold the change lock meanwhile."""
+    """Free the memory of the models of earlier users, and of ``others``. Hold the change lock meanwhile.
+
+    In a cluster nothing is withdrawn: the other sites would lose the model too, whenever this machine shuts down.
+    """
     unused = site.unused_models()
     for name in unused:
         remember_interrupted(site, name)
+    if site.folder.is_in_cluster():
+        return
     found = (find_body(site.admin, Deployment, "deployment", name) for name in (*unused, *others))
     own = (deployment for deployment in found if deployment and deployment.is_active and _is_own(site, deployment))
     _submit(site, [replace(deployment, is_active=False) for deployment in own])

@@ -14,6 +14,7 @@ from agent.cli.serve.access import open_access
 from agent.cli.serve.deployments import PATIENCE_S
 from agent.cli.serve.example_probe import Example, find_example
 from agent.cli.serve.local_site import LocalSite
+from agent.cli.serve.model_changes import describe_model, reporting_changes
 from agent.cli.serve.site_settings import (
     HttpAddress,
     plan_cluster_settings,
@@ -22,7 +23,7 @@ from agent.cli.serve.site_settings import (
     write_config,
 )
 from agent.cli.shared.download_text import describe_download
-from agent.cli.shared.local_site_folder import LocalSiteFolder, joined_site, list_joined_sites
+from agent.cli.shared.local_site_folder import LocalSiteFolder, joined_site, list_member_sites
 from agent.cli.shared.local_site_settings import merge
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.reporting import CommandReporter
@@ -69,7 +70,8 @@ def serve_joined(args: argparse.Namespace) -> int:
         status = _wait_for_models(site, args.timeout)
         with suppress(KeyboardInterrupt):
             _announce(site, status, as_json=args.json)
-            site.wait_for_end()
+            with reporting_changes(site.admin, status.models):
+                site.wait_for_end()
     finally:
         site.leave()
     return 0
@@ -85,7 +87,7 @@ def _find_folder(given: str) -> tuple[LocalSiteFolder, Token | None]:
         if not NAME.fullmatch(token.name):  # it becomes part of a path
             raise UsageError("the token has no valid name for a site", mend="make another with `atoll site add NAME`")
         return joined_site(token.name, token.root), token
-    folders = [folder for folder in list_joined_sites(text) if _has_joined(folder)]
+    folders = list_member_sites(text)
     if len(folders) > 1:
         paths = ", ".join(str(folder.path) for folder in folders)
         raise UsageError(f"several clusters have a site {text} here", why=paths, mend="give its token, or delete one")
@@ -97,15 +99,11 @@ def _find_folder(given: str) -> tuple[LocalSiteFolder, Token | None]:
     return folders[0], None
 
 
-def _has_joined(folder: LocalSiteFolder) -> bool:
-    return (folder.state / StateFolder.IDENTITY / "chain.pem").exists()
-
-
 def _admit(folder: LocalSiteFolder, token: Token | None, address: HttpAddress) -> None:
     """Join if the site has no certificate, or one that nobody renews any more."""
     if token is None:
         return
-    was_member = _has_joined(folder)
+    was_member = folder.has_certificate()
     if not was_member:
         folder.cluster_settings.unlink(missing_ok=True)  # of a join that has failed; its ports may be taken by now
     # A cluster that only this machine can reach needs no port on the network.
@@ -196,7 +194,7 @@ def _announce(site: LocalSite, status: Status, *, as_json: bool) -> None:
     else:
         print(f"{clean(status.name)} ({clean(status.jurisdiction)}) is ready at {access.url}")
         for model in status.models:
-            print(clean(f"{model.name}:{model.version} is {model.state}{model.reason and ': '}{model.reason}"))
+            print(describe_model(model))
         if not status.models:
             print("It has no model yet. It serves those of the cluster as soon as it gets them.")
         if site.wait_for_status().members.alive == 1:

@@ -14,6 +14,7 @@ from agent.cli.shared.catalog_document_submission import find_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import config_path
 from agent.cli.shared.context_choice import chosen_context, has_packaged_site
+from agent.cli.shared.local_site_advice import raise_if_site_exists
 from agent.cli.shared.local_site_folder import LOCAL, LocalSiteFolder
 from agent.cli.shared.local_site_settings import Sections, merge, read_settings, replace_config
 from agent.cli.shared.output import clean
@@ -53,6 +54,7 @@ def find_local_site(args: argparse.Namespace) -> LocalSiteFolder | None:
     folder = LocalSiteFolder(config.parent)
     if config != folder.config:
         if args.config is None and not has_packaged_site():
+            raise_if_site_exists(Unreachable)
             raise Unreachable(
                 "no site runs on this machine",
                 why="a new site joins through a running one",

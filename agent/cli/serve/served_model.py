@@ -71,7 +71,7 @@ class ServedModel:
         self.is_reused = is_known and deployments.deploy_again(site, self.name, source, timeout_s)
         site.wait_until_ready()
         # Other sites may be off or slow, or wait for an approval. None of that must keep this one from serving.
-        waits_only_here = not self.is_reused and site.folder.cluster_settings.exists()
+        waits_only_here = not self.is_reused and site.folder.is_in_cluster()
         if not self.is_reused:
             push_options |= {"no_wait": True} if waits_only_here else {}
             push(self.config, {**push_options, "receipt": deployments.receipt_file(site, self.name)})
@@ -94,7 +94,7 @@ class ServedModel:
         self.site.wait_for_end()
 
     def stop(self) -> None:
-        """Stop serving the model, and the site too unless somebody else uses it. It may be called again."""
+        """Stop the site unless somebody else uses it, and the model unless it is a cluster's. It may be repeated."""
         self.is_stopped = True
         self.site.leave()
 

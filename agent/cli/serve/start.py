@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from agent.cli.shared.local_site_advice import warn_of_separate_site
 from agent.cli.shared.local_site_folder import own_local_site
 from agent.drivers.system.platforms import require_linux
 from agent.foundation.errors import AtollError, UsageError
@@ -56,6 +57,7 @@ def start_serving(
     from agent.cli.serve.local_site import LocalSite  # noqa: PLC0415 - it imports only on Linux
     from agent.cli.serve.site_settings import HttpAddress  # noqa: PLC0415 - the same
 
+    warn_of_separate_site()
     site = LocalSite(own_local_site(), name, HttpAddress(host, port))
     try:
         from agent.cli.serve.served_model import ServedModel  # noqa: PLC0415 - it takes half a second

@@ -62,7 +62,7 @@ def load_signer(args: argparse.Namespace) -> Ed25519PrivateKey:
     if not path.exists():
         raise ConfigError(
             f"there is no admin key at {path}",
-            why="this needs an admin's signature; the first admin key is at the site where `atoll init` was run",
+            why="this needs an admin's signature; the first admin key is at the cluster's first site",
             mend="run the command there, or give a key with --admin-key FILE",
         )
     return keystore.load_admin(path)

@@ -15,6 +15,7 @@ from agent.cli.shared.context_choice import (
     named_context,
 )
 from agent.cli.shared.help_text import list_feature_verbs
+from agent.cli.shared.local_site_advice import note_unused_sites, raise_if_site_exists
 from agent.cli.shared.local_site_folder import find_running_config
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import ConfigError, Unreachable, UsageError
@@ -74,7 +75,7 @@ def settings(args: argparse.Namespace) -> "SiteSettings":
 
     if context := chosen_context(args):
         raise _needs_site(context)
-    return load(config_path(args))
+    return load(_find_settings_file(args))
 
 
 def site_folders(args: argparse.Namespace) -> "SiteSettings":
@@ -99,7 +100,7 @@ def effective_settings(args: argparse.Namespace) -> "SiteSettings":
 
     if context := chosen_context(args):
         raise _needs_site(context)
-    return read_layers(config_path(args)).settings
+    return read_layers(_find_settings_file(args)).settings
 
 
 def admin_client(args: argparse.Namespace) -> AdminClient:
@@ -122,12 +123,15 @@ def admin_client(args: argparse.Namespace) -> AdminClient:
         return AdminClient(given)
     if args.config is None and not config_path(args).exists():
         if not DEFAULT_SOCKET.exists():
+            raise_if_site_exists(Unreachable)
             raise Unreachable(
                 "this machine is not a site yet",
                 why=f"there is no {DEFAULT_CONFIG}, and no agent responds on {DEFAULT_SOCKET}",
                 mend=NO_SITE_ADVICE,
             )
         return AdminClient(DEFAULT_SOCKET)
+    if args.config is None and not has_packaged_site():
+        note_unused_sites()
     return AdminClient(site_folders(args).admin_socket)
 
 
@@ -136,6 +140,13 @@ def login_context(name: str) -> "Context":
     from agent.cli.shared.contexts import load_context  # noqa: PLC0415 - cryptography, for logins
 
     return load_context(name)
+
+
+def _find_settings_file(args: argparse.Namespace) -> Path:
+    path = config_path(args)
+    if args.config is None and path == DEFAULT_CONFIG and not has_packaged_site():
+        raise_if_site_exists(ConfigError)
+    return path
 
 
 def _needs_site(context: str) -> UsageError:

@@ -1,7 +1,10 @@
 """Where the local site of ``atoll serve`` keeps its files."""
 
 import os
+from collections.abc import Iterable
 from pathlib import Path
+
+from agent.foundation.state_entries import StateFolder
 
 LOCAL = "local"
 """Its name, region and jurisdiction, until ``atoll site add`` or ``atoll init --from`` gives it real ones."""
@@ -31,6 +34,30 @@ class LocalSiteFolder:
         self.users_lock = path / "users.lock"
         self.running_lock = path / "running.lock"
 
+    @property
+    def name(self) -> str:
+        """The name with which a site has joined; ``LOCAL`` for the local site."""
+        return self.path.name.rpartition(".")[0] or self.path.name
+
+    def has_certificate(self) -> bool:
+        """Whether a site was founded here, or has joined."""
+        return os.path.exists(self.state / StateFolder.IDENTITY / "chain.pem")  # noqa: PTH110 - Path.exists may raise
+
+    def is_in_cluster(self) -> bool:
+        """Whether the site is open to others."""
+        return os.path.exists(self.cluster_settings)  # noqa: PTH110 - as above
+
+    def is_running(self) -> bool:
+        """Whether the site runs. Its settings alone do not tell, because a power cut leaves them behind."""
+        if not os.path.exists(self.config):  # noqa: PTH110 - as above
+            return False
+        from agent.drivers.system.file_locks import is_locked  # noqa: PLC0415 - it imports only on Linux
+
+        try:
+            return not self.running_lock.exists() or is_locked(self.running_lock, ignores_shared=True)
+        except OSError:  # the command's own attempt gives the better error
+            return True
+
 
 def own_local_site() -> LocalSiteFolder:
     """Return this user's folder, as the XDG Base Directory Specification places it."""
@@ -53,9 +80,19 @@ def list_joined_sites(name: str = "*") -> list[LocalSiteFolder]:
         return []
 
 
+def list_member_sites(name: str = "*") -> list[LocalSiteFolder]:
+    """As ``list_joined_sites``, without those whose join has failed."""
+    return [folder for folder in list_joined_sites(name) if folder.has_certificate()]
+
+
+def name_sites(folders: Iterable[LocalSiteFolder]) -> str:
+    """Return the names for a message; empty if there is no site."""
+    return " or ".join(folder.name for folder in folders)
+
+
 def find_running_config() -> Path | None:
     """Return the settings of the local site if it runs, or else those of the only joined site that does."""
-    if os.path.exists(local := own_local_site().config):  # noqa: PTH110 - Path.exists may raise
-        return local
-    running = [folder.config for folder in list_joined_sites() if os.path.exists(folder.config)]  # noqa: PTH110 - as above
+    if (local := own_local_site()).is_running():
+        return local.config
+    running = [folder.config for folder in list_joined_sites() if folder.is_running()]
     return running[0] if len(running) == 1 else None

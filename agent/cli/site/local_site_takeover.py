@@ -133,9 +133,9 @@ def copy_state(folder: LocalSiteFolder, settings: SiteSettings, prepare_keys: Ca
 
 
 def describe_models(folder: LocalSiteFolder) -> list[str]:
-    """Return a note on the models of ``atoll serve``, if there are several: most of them are withdrawn by now."""
+    """Return a note on the models of ``atoll serve``, if there are several: a lone site has withdrawn most."""
     names = sorted(path.stem for path in folder.models.glob("*.json"))
-    if len(names) < 2:  # noqa: PLR2004 - several
+    if folder.is_in_cluster() or len(names) < 2:  # noqa: PLR2004 - several
         return []
     note = (
         f"the site has the models {abridged(names, ROWS_MAX)}, and serves those whose `atoll serve` has ended last;"

@@ -160,6 +160,28 @@ def test_one_command_on_each_machine_makes_a_cluster_that_outlasts_restarts(user
     assert one.serve("--join", "lyon").told["site"] == "lyon"
 
 
+def test_the_second_site_keeps_all_models_while_the_first_one_stops_and_starts(users):
+    one, two = users
+    first, other = one.serve(DOUBLE), one.serve(DOUBLE, "--name", "other")
+    second = two.serve("--join", add(one, "paris", *FIRST_TIME)["token"])
+    assert other.stop() == first.stop() == 0
+    assert "`atoll model undeploy other`" in (one.home / "errors-1").read_text()
+    one.serve(DOUBLE)
+    assert one.served_models() == {"double:1", "other:1"}
+    assert {model["name"] for model in answer(two, "status")["models"]} == {"double", "other"}
+
+    (one.home / "greet.py").write_text("def answer(text: str):\n    return 'hello'\n")
+    assert "`atoll model deploy greet --everywhere`" in one.atoll("model", "push", "greet.py").stderr
+    assert "atoll code approve" in one.atoll("model", "deploy", "greet", "--everywhere").stderr
+    wait_for(lambda: "atoll code approve" in (two.home / "errors-0").read_text(), 60, "its terminal tells")
+    wait_for(lambda: "atoll code approve" in one.atoll("model", "status", "greet").stdout, 60, "the first site tells")
+    answer(one, "model", "undeploy", "other")
+    assert "atoll model deploy other" in one.atoll("infer", "other", "x=[[1,2]]").stderr
+
+    second.stop()
+    assert "`atoll serve --join paris`" in two.atoll("status").stderr
+
+
 def test_obstacles_are_explained_and_both_sites_become_regular_ones(users):
     one, two = users
     # The other machine is not in the network of the first one's default route.

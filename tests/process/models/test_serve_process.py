@@ -72,7 +72,7 @@ def test_the_manual_has_a_command_whose_request_is_answered():
         assert process.wait(60) == 0
         assert len(site) >= 4
         wait_for(lambda: not living(site), 5, "the site's processes have ended")
-        assert "not a site yet" in user.atoll("status").stderr
+        assert "`atoll serve MODEL` starts the local site" in user.atoll("status").stderr
 
 
 def test_a_second_start_pushes_only_what_has_changed(user):
