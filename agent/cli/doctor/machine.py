@@ -183,8 +183,8 @@ def _cuda_in_sandbox() -> Finding:
 
 def _training_packages(*, has_data: bool) -> Finding:
     found, missing = _versions(TRAINING_PACKAGES)
-    if not found and not has_data:
-        return fine(f"none: this site only serves; to train, {site_advice('train')}")
+    if missing and not has_data:  # some of them come with every installation
+        return fine(f"this site only serves, without {', '.join(missing)}; to train, {site_advice('train')}")
     parts = (", ".join(found), f"missing: {', '.join(missing)}" if missing else "")
     return fine(
         "; ".join(filter(None, parts)),

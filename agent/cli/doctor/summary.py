@@ -8,6 +8,8 @@ from agent.cli.shared.output import abridged, clean
 NAMES_SHOWN_MAX = 8
 NO_ACTION = "nothing needs to change"
 """Begins the advice about what is usual, such as a router."""
+PRESSING = ("quota", "disk space")
+"""Checks whose advice means that requests fail, or soon will."""
 
 
 def summarize(findings: Sequence[Finding]) -> list[str]:
@@ -35,9 +37,11 @@ def find_next_step(findings: Sequence[Finding]) -> str:
         return f"{first.check}: {first.mend}"
     if stopped := next((finding for finding in findings if finding.check == "agent" and finding.mend), None):
         return f"the agent was not checked, because it does not respond: {stopped.mend}"
-    advice = (finding for finding in findings if finding.word == "advice" and not finding.mend.startswith(NO_ACTION))
-    if first := next(advice, None):
-        return f"no problem was found; when you have time, {first.check}: {first.mend}"
+    advice = [finding for finding in findings if finding.word == "advice" and not finding.mend.startswith(NO_ACTION)]
+    if first := next((finding for finding in advice if finding.check in PRESSING), None):
+        return f"{first.check}: {first.evidence}; {first.mend}"
+    if advice:
+        return f"no problem was found; when you have time, {advice[0].check}: {advice[0].mend}"
     return "no problem was found, and there is nothing to do"
 
 

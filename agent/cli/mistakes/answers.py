@@ -26,6 +26,7 @@ CHANGE_NOTHING: Final = {
 """So do all commands that end in ``list``."""
 TAKE_SECRETS: Final = ("join", "login", "--join")
 """Their lines are not repeated, because errors end up in logs."""
+CALL_MODELS: Final = ("chat", "infer")
 _NEAREST_VERBS: Final = re.compile(r" Did you mean .*|\n.* lists the verbs\.")
 
 
@@ -65,6 +66,9 @@ def explain_unknown_name(error: NotFound, args: argparse.Namespace, typed: Seque
         return error
     common, words = parser.split_common_options(typed)
     known = KnownNames(args)
+    if args.verb in CALL_MODELS and known.is_undeployed(model := _get_text(args, "model")):
+        deploy = _Suggestion(["model", "deploy", model], "needs an admin's key, as at the cluster's first site")
+        return NotFound(f"{model} is published, but not served", why="it is not deployed", mend=_write(deploy, common))
     corrected = _correct_name(args, words, known)
     if (meant := _Suggestion(corrected) if corrected else _find_other_command(args, words, known)) is None:
         return error
@@ -109,7 +113,7 @@ def _find_other_command(args: argparse.Namespace, words: Sequence[str], known: K
     if not name or known.find_model(name) is None:
         return None
     suggestions = (_complete(meant) for meant in match_habit(words, known))
-    return next((found for found in suggestions if found and found.words[0] != words[0]), None)
+    return next((found for found in suggestions if found and found.words[0] not in (words[0], args.verb)), None)
 
 
 def _get_text(args: argparse.Namespace, argument: str) -> str:

@@ -53,6 +53,11 @@ class KnownNames:
                 return found, max(versions, key=lambda row: (row.deployed, not row.is_retired, row.published_ms))
         return None
 
+    def is_undeployed(self, name: str) -> bool:
+        """Whether the model has versions that could be served, and none is."""
+        versions = [version for version in self._versions.get(name, ()) if not version.is_retired]
+        return bool(versions) and not any(version.deployed for version in versions)
+
     def find_site(self, typed: str, *, may_guess: bool = False) -> str | None:
         """Return the name of the one site that fits."""
         return _find_one(typed, self._sites, may_guess=may_guess)

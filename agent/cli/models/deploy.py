@@ -5,6 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.cli.models.catalog_file_commands import apply_bodies, print_changes
+from agent.cli.models.placement_text import report_deployed
 from agent.cli.models.push_documents import present_deployment, wanted_deployment
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.retire import find_version
@@ -52,6 +53,8 @@ def deploy(args: argparse.Namespace) -> int:
     if former is not None and find_body(client, Deployment, "deployment", name) is None:
         caller.confirmation.warn([f"{name} will stay at version {number} when a training job publishes another"])
     print_changes(args, apply_bodies([wanted], caller))
+    if not args.json:
+        report_deployed(client, caller.reporter, wanted, version)
     return 0
 
 

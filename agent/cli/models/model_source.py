@@ -28,7 +28,7 @@ _PAGE: Final = re.compile(
     r"(?:/(?:tree|blob|resolve)/(?P<revision>[^/?#]+)(?P<file>/[^?#]+)?)?/?(?:[?#].*)?"
 )
 _WITHOUT_PREFIX: Final = re.compile(
-    rf"{_REPOSITORY}(?<!\.onnx)(?<!\.gguf)(?<!\.zip)(?<!\.py)(?<!\.json)(?:/[\w.-]+\.gguf)?"
+    rf"{_REPOSITORY}(?<!\.onnx)(?<!\.gguf)(?<!\.zip)(?<!\.py)(?<!\.json)(?:/[\w.-]+\.gguf|:[\w.-]+)?"
 )
 _LIBRARY_NAME: Final = re.compile(r"[a-z][a-z0-9-]*(?:\.\d[\w-]*)*(?::[\w.-]+)?")
 """As in Ollama's library: ``llama3``, ``qwen2.5-coder:7b``. A file's extension begins with a letter."""
@@ -42,25 +42,20 @@ def resolve_source(file: Path) -> Path:
     """
     if not _is_missing(file):
         return file
-    if (page := _PAGE.fullmatch(file.as_posix())) and page["tag"]:
-        raise UsageError(
-            f"the tag :{page['tag']} names no file",
-            why="a model at Hugging Face is named by its repository, and by one of its files if it has several",
-            mend=f"write hf:{page['repository']}/FILE.gguf; hf:{page['repository']} lists the files",
-        )
     if reference := find_hub_reference(file):
         return Path(reference)
     raise UsageError(f"{clean(file)} cannot be read", why="No such file or directory", mend=_advise(file))
 
 
 def find_hub_reference(file: Path) -> str:
-    """Return the argument as ``hf:OWNER/NAME[@REVISION][/FILE]``; empty unless it clearly names such a model."""
+    """Return the argument as ``hf:OWNER/NAME[:TAG][@REVISION][/FILE]``; empty unless it clearly names such a model."""
     if not _is_missing(file):
         return ""
     text = file.as_posix()
     if page := _PAGE.fullmatch(text):
         revision = "" if page["revision"] in (None, "main") else f"@{unquote(page['revision'])}"
-        return f"hf:{page['repository']}{revision}{unquote(page['file'] or '')}"
+        tag = f":{page['tag']}" if page["tag"] and not page["file"] else ""
+        return f"hf:{page['repository']}{tag}{revision}{unquote(page['file'] or '')}"
     return text if text.startswith("hf:") else ""
 
 
@@ -89,7 +84,8 @@ def default_name(model: Path, *, is_upstream: bool = False) -> str:
     if is_upstream:
         name = model.name
     elif reference := find_hub_reference(model):
-        name = reference.removeprefix("hf:").strip("/").partition("/")[2].partition("/")[0].partition("@")[0]
+        name = reference.removeprefix("hf:").strip("/").partition("/")[2]
+        name = re.split("[/@:]", name)[0]
     else:
         name = model.resolve().name if model.is_dir() else model.stem
     return re.sub(r"[^A-Za-z0-9._-]+", "-", name).strip("._-")[:NAME_CHARS_MAX] or "model"

@@ -16,6 +16,7 @@ from agent.cli.models.catalog_hooks import load_hooks
 from agent.cli.models.changed_names import warn_of_changed_names
 from agent.cli.models.formats.model_format import PreparedModel, Push
 from agent.cli.models.formats.registry import read_push_options
+from agent.cli.models.placement_text import describe_sites, report_other_sites
 from agent.cli.models.push_documents import PushPlan, check_no_place, draft_documents, read_golden
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.push_preparation import complete_options, fetch_model, prepare_model
@@ -261,6 +262,8 @@ def _follow(options: PushOptions, caller: Caller, model: PreparedModel, publishe
         return result
 
     _report_published(caller.reporter, plan, deployment, length)
+    if not (options.sites or plan.former_version or options.scope.publisher):
+        report_other_sites(client, caller.reporter, deployment)
     expected = [*published.expected, *published.lacking, *published.too_old]
     _warn_of_absent_sites(client, version, deployment, expected)
     if (model.kind.packages or model.kind.runs_library) and published.lacking:
@@ -345,18 +348,6 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
         return checked
 
 
-def _describe_sites(deployment: Deployment) -> str:
-    where = abridged(deployment.sites, ROWS_MAX) or "every allowed site"
-    if deployment.replicas_max:
-        among = abridged(deployment.sites, ROWS_MAX) or "the allowed sites"
-        where = f"{deployment.replicas_min} to {deployment.replicas_max} replicas by autoscaling, among {among}"
-    elif deployment.replicas:
-        where = f"{deployment.replicas} of the allowed sites"
-    for places in filter(None, (deployment.tiers, deployment.regions, deployment.jurisdictions)):
-        where += f" in {' or '.join(places)}"
-    return where
-
-
 def _describe_undeployed(plan: PushPlan, length: int) -> str:
     named = f"{plan.version.name}:{plan.version.version}"
     if plan.version.is_retired:
@@ -368,7 +359,7 @@ def _describe_undeployed(plan: PushPlan, length: int) -> str:
 
 def _report_published(reporter: Reporter, plan: PushPlan, deployment: Deployment, length: int) -> None:
     version = plan.version
-    where = _describe_sites(deployment)
+    where = describe_sites(deployment)
     if version.kind.needs_upstream:
         where += f" with [upstreams.{version.upstream_name}]"
     if version.kind.needs_llama_server:

@@ -198,12 +198,12 @@ def _is_recovering(client: AdminClient, state: Readiness, version: ModelVersion)
     """Whether the first site that refuses has only missed the files, or has just got them."""
     if not state.refused:
         return False
-    present = _ask_reason(client, state.refused[0], f"{version.name}:{version.version}")
+    present = ask_reason(client, state.refused[0], f"{version.name}:{version.version}")
     reason = present or state.refused[0].reason
     return present in RECOVERED or any(words in reason for words in FETCH_FAILURES)
 
 
-def _ask_reason(client: AdminClient, place: ModelAtSite, model: str) -> str | None:
+def ask_reason(client: AdminClient, place: ModelAtSite, model: str) -> str | None:
     """Return the full and present reason of a site that refuses; None if it does not tell."""
     if place.state == "refused":
         with contextlib.suppress(AtollError):
@@ -269,7 +269,7 @@ def _report_paused(patience: WaitTimeouts, named: str, paused: Sequence[str], pr
 
 def _refusal(client: AdminClient, place: ModelAtSite, model: str) -> AtollError:
     """Why a site does not serve the model; the site is asked for the full reason."""
-    reason = (_ask_reason(client, place, model) or place.reason).partition(REMOVES)[0]
+    reason = (ask_reason(client, place, model) or place.reason).partition(REMOVES)[0]
     mend = (
         f"correct the model and push it as the next version; atoll model remove {model} takes this one out of service"
     )

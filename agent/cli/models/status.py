@@ -2,6 +2,7 @@
 
 import argparse
 
+from agent.cli.models.push_waiting import ask_reason
 from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, open_scaling_reports
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -14,6 +15,9 @@ from agent.wire.answers.downloads import DownloadList, PendingModel
 from agent.wire.answers.models import FileCopies, ListedVersion, ModelFileList, ModelList
 from agent.wire.answers.site_download import Download
 from agent.wire.gateway_control_messages import BEING_FETCHED
+
+REASONS_ASKED_MAX = 3
+"""Each is a call to another site, which may not answer."""
 
 
 class SiteRow(JsonObject):
@@ -35,6 +39,8 @@ def status(args: argparse.Namespace) -> int:
     models = [model for model in listed.models if version in ("", model.version)]
     if name and not models:
         raise NotFound(f"there is no model {args.model}", mend=suggest_model(client, name) or "see atoll model list")
+    if name:
+        _complete_reasons(client, models)
     rows = [row for model in models for row in _site_rows(model, found)]
     rows.sort(key=lambda row: row.state == "ready")
     pending = [row for row in found.pending if version in ("", row.version)]
@@ -60,6 +66,13 @@ def status(args: argparse.Namespace) -> int:
     _print_files(files, is_detailed=bool(name))
     scaling.show(placement, is_detailed=bool(name))
     return 0
+
+
+def _complete_reasons(client: AdminClient, models: list[ListedVersion]) -> None:
+    """Ask the first sites that refuse a version why they do: gossip does not carry that."""
+    refusals = [(model, place) for model in models for place in model.sites if place.state == "refused"]
+    for model, place in refusals[:REASONS_ASKED_MAX]:
+        place.reason = ask_reason(client, place, f"{model.name}:{model.version}") or place.reason
 
 
 def _site_rows(model: ListedVersion, found: DownloadList) -> list[SiteRow]:

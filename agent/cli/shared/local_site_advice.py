@@ -17,10 +17,14 @@ def raise_if_site_exists(kind: type[AtollError]) -> None:
         return
     starts = [f"`atoll serve --join {folder.name}` starts {folder.name}" for folder in joined]
     if local.has_certificate():
-        starts.append("`atoll serve MODEL` starts the local site" + ", and its cluster's models" * local.is_in_cluster())
+        starts.append(
+            "`atoll serve MODEL` starts the local site" + ", and its cluster's models" * local.is_in_cluster()
+        )
     if starts:
         raise kind(
-            f"the site {name_sites(joined)} is not running" if len(joined) == 1 else "no site of this machine is running",
+            f"the site {name_sites(joined)} is not running"
+            if len(joined) == 1
+            else "no site of this machine is running",
             why="a site of `atoll serve` runs only as long as that command",
             mend="\n".join([*starts, "if an agent runs with other settings, name its --config"]),
         )

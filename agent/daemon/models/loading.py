@@ -1,7 +1,7 @@
 """Shows, loads and unloads this site's models and explains their routing, for the operator and for applications."""
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from aiohttp import web
@@ -94,7 +94,7 @@ class AdminModels:
         site = self._driver.site
         default = {known.key: known.is_default for known in known_models(site)}
         every = sorted(entry for entry in site.versions.all_versions().items() if name in ("", entry[0][0]))
-        others = self._other_holders([model_key(*known) for known, _ in every])
+        others = self._other_holders({model_key(*known): version for known, version in every})
         return [
             self._describe(version, others[model_key(*known)], is_default=default.get(model_key(*known), False))
             for known, version in every
@@ -180,9 +180,9 @@ class AdminModels:
             return "candidate"
         return "failing" if state == "ready" and item.is_failing else state
 
-    def _other_holders(self, keys: Collection[bytes]) -> dict[bytes, list[ModelAtSite]]:
+    def _other_holders(self, versions: Mapping[bytes, ModelVersion]) -> dict[bytes, list[ModelAtSite]]:
         """The members that serve or refuse each of these versions."""
-        site, found = self._driver.site, {key: list[ModelAtSite]() for key in keys}
+        site, found = self._driver.site, {key: list[ModelAtSite]() for key in versions}
         members = [
             (member, served)
             for member in site.swim.members().values()
@@ -199,6 +199,8 @@ class AdminModels:
                     state, reason = "waiting", f"the site is {member.state}"
                 elif entry.is_refused:
                     state, reason = "refused", f"atoll status at {name} says why"
+                    if versions[entry.key].kind.needs_approval:
+                        reason = f"its code may still need that site's approval; {reason}, and what to do"
                 elif why := closed.get(member.site):
                     reason = f"cannot be called from here: {why}"
                 elif why := why_failing(self._inference.traffic, member.site, entry.key):

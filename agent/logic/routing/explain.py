@@ -287,7 +287,8 @@ def no_site_error(
         return NotFound(
             what,
             why="the version was replaced or removed, or is not rolled out yet, or the model is not deployed",
-            mend="name a version that POST /v2/repository/index lists as ready, or none if the model is deployed",
+            mend="name a version that POST /v2/repository/index lists as ready, or none if the model is deployed;"
+            f" `atoll model deploy {model.name}:{model.version}` serves this one",
         )
     if is_absent and model.kind.needs_upstream and (down_in or not is_served):
         # A site withdraws the model while its upstream does not answer, and others do not hear why.

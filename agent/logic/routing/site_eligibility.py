@@ -173,7 +173,9 @@ def resolve(view: View, name: str, version: str | None) -> KnownModel:
             return model
     if len(versions) == 1:
         return versions[0]
-    raise NotFound(f"model {name!r} has no deployed version", mend="name a version")
+    raise NotFound(
+        f"model {name!r} has no deployed version", mend=f"name a version, or run `atoll model deploy {name}`"
+    )
 
 
 class TakesNoForwards(Busy):

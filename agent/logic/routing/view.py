@@ -112,7 +112,9 @@ class View:
         return self._versions.get(name, ())
 
     def suggest_name(self, name: str) -> str:
-        """Return advice for an unknown model's name that a model has in another letter case; otherwise nothing."""
+        """Return advice for an unknown model's name that has a tag, or another letter case; otherwise nothing."""
+        if (bare := name.removesuffix(":latest")) != name and bare in self._versions and MAY_KNOW_MODEL.get()(bare):
+            return f"write {bare!r} without ':latest', which gives the deployed version"
         alike = (other for other in self._names if other.lower() == name.lower())
         return suggest_other_case(name, filter(MAY_KNOW_MODEL.get(), alike))
 

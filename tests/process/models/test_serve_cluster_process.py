@@ -171,7 +171,7 @@ def test_the_second_site_keeps_all_models_while_the_first_one_stops_and_starts(u
     assert {model["name"] for model in answer(two, "status")["models"]} == {"double", "other"}
 
     (one.home / "greet.py").write_text("def answer(text: str):\n    return 'hello'\n")
-    assert "`atoll model deploy greet --everywhere`" in one.atoll("model", "push", "greet.py").stderr
+    assert "`atoll model deploy greet --everywhere`" in one.atoll("model", "push", "greet.py").stdout
     assert "atoll code approve" in one.atoll("model", "deploy", "greet", "--everywhere").stderr
     wait_for(lambda: "atoll code approve" in (two.home / "errors-0").read_text(), 60, "its terminal tells")
     wait_for(lambda: "atoll code approve" in one.atoll("model", "status", "greet").stdout, 60, "the first site tells")

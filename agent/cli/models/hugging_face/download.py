@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.models.hugging_face.model_downloads import GgufDownload
-from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed
+from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed, find_tagged, split_tag
 from agent.cli.shared.output import clean, size
 from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import AtollError, DiskFull, NotFound, UsageError
@@ -84,6 +84,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
         UsageError: the name is wrong, or the repository has no model that can be pushed, or it is too large.
         AtollError: the download has failed.
     """
+    reference, tag = split_tag(reference)
     if (parts := _REFERENCE.fullmatch(reference)) is None:
         raise UsageError(f"{clean(reference)} is not of the form {FORM}", mend="such as hf:google/vit-base-patch16-224")
     repository, revision, wanted = parts[1], parts[2], parts[3] or ""
@@ -120,6 +121,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
         listed = {file.rfilename: file for file in about.siblings or ()}
         names = {name: file.size or 0 for name, file in listed.items() if _stays_inside(name)}
         try:
+            wanted = find_tagged(names, tag, folder) if tag else wanted
             choose = fetch_base if use.is_base or use.needs_folder else fetch_needed
             path = choose(names, wanted, fetch, folder)
             source = f"hf:{repository}@{about.sha}" + (f"/{wanted}" if wanted else "")

@@ -33,7 +33,39 @@ SETTINGS: Final = (
 )
 """The small files that transformers and sentence-transformers read. Python code is never among them."""
 NAMES_SHOWN_MAX: Final = 30
+DEFAULT_TAG: Final = "Q4_K_M"
+"""What ``:latest`` means at Ollama."""
+_TAGGED: Final = re.compile(r"(hf:/*[\w.-]+/[\w.-]+):([\w.-]+)(@[^/]+|@refs/\w+/[^/]+)?")
 _PART: Final = re.compile(r"-\d{5}-of-(\d{5}\.gguf)$")
+
+
+def split_tag(reference: str) -> tuple[str, str]:
+    """Return ``hf:OWNER/NAME:TAG[@REVISION]`` without its tag, and the tag, which may be empty."""
+    found = _TAGGED.fullmatch(reference)
+    return (found[1] + (found[3] or ""), found[2]) if found else (reference, "")
+
+
+def find_tagged(names: Collection[str], tag: str, folder: Path) -> str:
+    """Return the GGUF file with this quantization or name; empty if ``latest`` leaves the choice to ``fetch_needed``.
+
+    Raises:
+        UsageError: there is none, or there are several.
+    """
+    is_default = tag.lower() == "latest"
+    ending = re.escape((DEFAULT_TAG if is_default else tag).removesuffix(".gguf"))
+    # An underscore does not separate, or K_M would select Q4_K_M.
+    pattern = re.compile(rf"(?:^|[-./]){ending}(?:-00001-of-\d{{5}})?\.gguf$", re.IGNORECASE)
+    found = [name for name in _single_files(names) if pattern.search(name)]
+    if len(found) == 1 or (is_default and not found):
+        return found[0] if found else ""
+    offered = found or _single_files(names)
+    raise UsageError(
+        f"{folder} has {'several GGUF files' if found else 'no GGUF file'} for the tag {tag}",
+        why=_offered(found or names),
+        mend=f"name a file, such as {folder / offered[0]}"
+        if offered
+        else "leave the tag out; --precision quantizes it",
+    )
 
 
 def fetch_needed(names: Collection[str], wanted: str, fetch: Fetch, folder: Path) -> Path:

@@ -50,6 +50,7 @@ def test_missing_packages_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     assert not found["packages"].ok
     assert "missing: orjson" in found["packages"].evidence
     assert not found["onnxruntime"].ok
+    found = findings(has_data=True)
     assert found["training packages"].ok
     assert found["training packages"].evidence.endswith("; missing: torch")
     assert "cannot train" in found["training packages"].mend.replace("not train", "cannot train")
@@ -66,7 +67,7 @@ def test_only_the_demo_may_lack_the_packages_for_language_models(monkeypatch, tm
 
 
 def test_a_site_without_data_needs_no_packages_for_training(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine, "TRAINING_PACKAGES", ("not-installed",))
+    monkeypatch.setattr(machine, "TRAINING_PACKAGES", ("pytest", "not-installed"))
     assert not findings()["training packages"].mend
     assert install_advice("train") in findings(has_data=True)["training packages"].mend
 

@@ -26,6 +26,7 @@ def test_the_summary_names_what_needs_attention():
     [
         ([FINE, ROUTER], "no problem was found, and there is nothing to do"),
         ([ROUTER, ADVICE], "when you have time, single issuer: atoll issuer add b"),
+        ([ADVICE, Finding("quota", ok=True, evidence="used up", mend="raise it")], "quota: used up; raise it"),
         ([ADVICE, STOPPED], "the agent was not checked, because it does not respond: start it; or not"),
         ([Finding("agent", ok=False, evidence="")], "`atoll support-bundle` collects the details"),
     ],

@@ -148,3 +148,14 @@ def test_all_commands_of_the_habits_exist():
         values = {name: "a" for _, name, _, _ in Formatter().parse(command) if name} | {"model_version": "a:1"}
         line = command.partition("  #")[0].format(**values).replace("job show a", "job show a-00000000")
         assert parser.parse_or_raise(line.split()[1:]).run
+
+
+@pytest.mark.parametrize(("is_deployed", "meant"), [(False, ["model deploy old"]), (True, [])])
+@pytest.mark.parametrize("typed", ["run old hi", "chat old hi"])
+def test_a_model_that_is_not_served_is_never_answered_with_the_failed_command(
+    type_in, canned, typed, is_deployed, meant
+):
+    row = {"name": "old", "version": "1", "kind": "language", "is_retired": False, "published_ms": 1}
+    canned.models = lambda _="": [{**row, "deployed": is_deployed}]
+    code, named, _ = type_in(typed)
+    assert (code, named) == (1, ["chat old hi"] * typed.startswith("run") + meant)

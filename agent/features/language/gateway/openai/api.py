@@ -35,7 +35,7 @@ from agent.features.language.gateway.openai.text_exchange import (
 from agent.features.language.gateway.openai.translated_routes import CALLER_TOKEN, ItemMemory, answer_translated
 from agent.features.language.logic.encoder_request import ONLY_FIRST
 from agent.features.language.logic.openai_response_bodies import TextResponse, list_response, openai_error
-from agent.features.language.logic.server_model_names import is_same_model
+from agent.features.language.logic.server_model_names import LATEST, is_same_model
 from agent.features.language.logic.text_request import drop_unused, schema_format
 from agent.features.language.logic.transcription_request import read_transcription
 from agent.features.language.logic.translation.messages_answer import anthropic_error
@@ -344,6 +344,7 @@ class OpenAiApi:
 
         Applications may also use the name that the model has at its upstream, such as ``llama3.2:3b``. Only the
         client's own models count, so that the result says nothing about those of other applications.
+        As at Ollama, ``NAME:latest`` means ``NAME``, unless a version is called so.
         """
         name, _, version = model.partition(":")
         view = self._state.view
@@ -352,7 +353,7 @@ class OpenAiApi:
         for known in view.upstream_models():
             if known.is_default and is_same_model(known.name_at_upstream, model) and client.may_use(known.name):
                 return known.name, ""
-        return name, version
+        return (name, "") if model == name + LATEST else (name, version)
 
     def _choose(self, request: web.Request, client: Client, model: str) -> None:
         """Make it a request to the model's own path, if the application may use the model.
@@ -394,6 +395,8 @@ def _suggestion(path: str, routes: Iterable[Route]) -> str:
 
 def _no_model(view: View, name: str) -> NotFound:
     mend = view.suggest_name(name) or "GET /v1/models lists them"
+    if (versions := view.versions(name)) and not any(known.is_default for known in versions):
+        mend = f"it is published, but not served; an admin changes that with `atoll model deploy {name}`"
     return NotFound(f"there is no language model {name!r:.80}", mend=mend)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed
+from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed, find_tagged, split_tag
 from agent.features.model_servers.cli.gguf_download import projector_for
 from agent.foundation.errors import UsageError
 
@@ -131,3 +131,28 @@ def test_no_weights_are_fetched_for_what_cannot_be_pushed(tmp_path: Path, files:
     with pytest.raises(UsageError, match=told):
         fetched(tmp_path, files, wanted)
     assert {path.name for path in tmp_path.iterdir()} <= {"config.json"}
+
+
+QUANTIZED = ("m-Q4_K_M.gguf", "m-IQ4_K_M.gguf", "m.f16.gguf", "m-bf16.gguf", "mmproj-f16.gguf", *PARTS)
+
+
+@pytest.mark.parametrize(
+    ("tag", "file"),
+    [
+        ("q4_k_m", "m-Q4_K_M.gguf"),
+        ("latest", "m-Q4_K_M.gguf"),
+        ("F16", "m.f16.gguf"),
+        ("m-bf16.gguf", "m-bf16.gguf"),
+        ("m", PARTS[0]),
+    ],
+)
+def test_a_tag_selects_a_gguf_file(tag, file):
+    assert split_tag(f"hf:a/b:{tag}@v1") == ("hf:a/b@v1", tag)
+    assert find_tagged(QUANTIZED, tag, Path("b")) == file
+
+
+def test_a_tag_is_never_guessed():
+    with pytest.raises(UsageError, match="no GGUF file for the tag K_M"):
+        find_tagged(QUANTIZED, "K_M", Path("b"))
+    with pytest.raises(UsageError, match="several GGUF files"):
+        find_tagged(("a-Q8_0.gguf", "b-Q8_0.gguf"), "Q8_0", Path("b"))
