@@ -52,6 +52,7 @@ PACKAGES = (
     "uvloop",
     "yarl",
     "zeroconf",
+    "zstandard",
 )
 """What the package itself needs; a test compares them with pyproject.toml."""
 LANGUAGE_PACKAGES = frozenset({"huggingface-hub", "llguidance", "tokenizers"})

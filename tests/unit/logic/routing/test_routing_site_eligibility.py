@@ -170,6 +170,8 @@ def test_the_deployed_version_answers_unless_one_is_named() -> None:
         resolve(View(view), "n", None)
     with pytest.raises(NotFound, match=r"unknown model 'M'.*did you mean 'm'\?"):
         resolve(View(view), "M", None)
+    with pytest.raises(NotFound, match="write 'm' without ':latest'"):
+        resolve(View(view), "m:latest", None)
     with pytest.raises(NotFound, match="no deployed version"):
         resolve(View(replace(VIEW, known=(old, replace(MODEL, is_default=False)))), "m", None)
 

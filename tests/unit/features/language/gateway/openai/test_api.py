@@ -165,6 +165,20 @@ async def test_a_servers_name_for_a_model_resolves_among_the_models_of_the_token
     assert refused.value.scope == "infer:m1"
 
 
+async def test_latest_means_the_deployed_version():
+    request = SimpleNamespace(headers={}, match_info={}, content=b'{"model": "smol:latest", "input": "a"}')
+    await Site({"written": "{}", "is_native": True}).api.translate("/responses", request, CLIENT)
+    assert request.match_info == {"model": "smol"}
+
+
+async def test_a_model_that_is_not_deployed_is_answered_with_the_command_that_deploys_it():
+    site, known = Site(), KnownModel(model_key("smol", "1"), "smol", "1", False, (), kind_name="language")
+    site.api._state.view = View(ViewChange(bytes(32), "a", "DE", False, known=(known,)))
+    request = SimpleNamespace(headers={}, match_info={}, content=b'{"model": "smol", "input": "a"}')
+    with pytest.raises(NotFound, match="`atoll model deploy smol`"):
+        await site.api.translate("/responses", request, CLIENT)
+
+
 @pytest.mark.parametrize(("limit", "expected"), [("requests_at_once", 1), ("requests_per_day", 4)])
 async def test_several_prompts_run_one_at_a_time_under_a_limit_of_requests_at_once(limit, expected):
     usage = {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2}
