@@ -81,7 +81,7 @@ class Capability(IntEnum):
 
     # Release 0.6
     STREAMS_BLOBS = 28
-    """It sends runs of a blob's chunks over a connection of their own."""
+    """It sends runs of a blob's chunks over a connection of their own, and takes larger and more files."""
     LIVE_REQUESTS = 29
     """It answers ``live-requests``."""
 

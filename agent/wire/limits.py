@@ -112,8 +112,12 @@ BLOB_BYTES_MAX = 256 << 30
 OLDER_BLOB_BYTES_MAX = 16 << 30
 """The largest blob that a site without ``Capability.STREAMS_BLOBS`` takes."""
 
-MODEL_FILES_MAX = 64
-"""Files of one model version: enough for terabytes, and as many as a site fetches at once."""
+MODEL_FILES_MAX = 240
+"""Files of one model version. Published models have up to 191 shards. A worker gets all of them in one message, for
+which Linux allows 253 descriptors."""
+
+OLDER_MODEL_FILES_MAX = 64
+"""A site without ``Capability.STREAMS_BLOBS`` cannot read the document of a version that has more."""
 
 NAME_CHARS_MAX = 64
 """Names of sites, models and jobs: ``[a-z0-9]([a-z0-9._-]*)``; never a path."""

@@ -27,6 +27,7 @@ from agent.foundation.errors import AtollError, Unreachable, UsageError
 from agent.logic.catalog.rollout import is_rollout
 from agent.wire.answers.rollouts import ModelRollout
 from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.limits import OLDER_MODEL_FILES_MAX
 
 TIMEOUT_S = 1800.0
 """Without progress, unless the user gives a limit."""
@@ -114,6 +115,12 @@ def _list_expected(client: AdminClient, deployment: Deployment) -> list[str]:
         names = abridged(absent, NAMES_SHOWN_MAX)
         note(f"atoll: not waiting for {_named(deployment)} at {names}, which {client.this_site} does not hear")
     (plan,), _ = plan_changes(client, [(deployment,)])
+    version = find_body(client, ModelVersion, "model", f"{deployment.model}:{deployment.version}")
+    if plan.older and version is not None and len(version.blobs) > OLDER_MODEL_FILES_MAX:
+        names = abridged(plan.older, NAMES_SHOWN_MAX)
+        why = f"releases before 0.6 take models of up to {OLDER_MODEL_FILES_MAX} files"
+        note(f"atoll: not waiting for {_named(deployment)} at {names}: {why}")
+        return [name for name in plan.expected if name not in plan.older]
     return plan.expected
 
 

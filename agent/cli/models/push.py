@@ -126,7 +126,7 @@ class _Published:
     lacking: Sequence[str]
     """Sites that it is for, but that cannot serve its kind."""
     too_old: Sequence[str] = ()
-    """Sites that it is for, but whose release refuses its signature or the size of its files."""
+    """Sites that it is for, but whose release refuses its signature or the size or number of its files."""
 
 
 def push(args: argparse.Namespace) -> int:

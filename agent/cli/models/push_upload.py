@@ -16,7 +16,7 @@ from agent.foundation.errors import NotFound, OutsideResidency
 from agent.foundation.ids import Digest
 from agent.wire.answers.blobs import StoredBlob
 from agent.wire.answers.publishing import DeploymentPlan
-from agent.wire.limits import OLDER_BLOB_BYTES_MAX
+from agent.wire.limits import OLDER_BLOB_BYTES_MAX, OLDER_MODEL_FILES_MAX
 
 ASKED_FROM_BYTES: Final = 64 << 20
 """A smaller model is uploaded sooner than the site is asked about its files."""
@@ -64,11 +64,15 @@ def _find_missing(
 
 
 def warn_of_older_sites(files: Sequence[ModelFile], plan: DeploymentPlan) -> Sequence[str]:
-    """Name and return the selected sites whose release refuses one of the files for its size."""
-    if not plan.older or all(file.bytes <= OLDER_BLOB_BYTES_MAX for file in files):
+    """Name and return the selected sites whose release does not take so many files, or one so large."""
+    if not plan.older:
         return ()
-    note(
-        f"atoll: WARNING: {abridged([*map(clean, plan.older)], NAMES_SHOWN_MAX)} cannot fetch it before an upgrade:"
-        f" releases before 0.6 take files of up to {OLDER_BLOB_BYTES_MAX >> 30} GiB"
-    )
+    if len(files) > OLDER_MODEL_FILES_MAX:
+        limit = f"models of up to {OLDER_MODEL_FILES_MAX} files, and it has {len(files)}"
+    elif any(file.bytes > OLDER_BLOB_BYTES_MAX for file in files):
+        limit = f"files of up to {OLDER_BLOB_BYTES_MAX >> 30} GiB"
+    else:
+        return ()
+    names = abridged([*map(clean, plan.older)], NAMES_SHOWN_MAX)
+    note(f"atoll: WARNING: {names} cannot fetch it before an upgrade: releases before 0.6 take {limit}")
     return plan.older

@@ -36,7 +36,13 @@ from agent.wire.answers.publishing import (
 from agent.wire.catalog_documents import Body, Deployment, Key, ModelVersion
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.limits import GOLDEN_CHARS_MAX, MODEL_FILES_MAX, OLDER_BLOB_BYTES_MAX, UPSTREAM_CHARS_MAX
+from agent.wire.limits import (
+    GOLDEN_CHARS_MAX,
+    MODEL_FILES_MAX,
+    OLDER_BLOB_BYTES_MAX,
+    OLDER_MODEL_FILES_MAX,
+    UPSTREAM_CHARS_MAX,
+)
 from agent.wire.mesh_calls import Declined, ModelReasonRequest
 
 BODIES_MAX = 64
@@ -98,7 +104,7 @@ class AdminPublishing:
                 lacking = {site.name for site in unfit_sites(self._site, version.kind)}
                 plan.expected = sorted({*expected} - lacking)
                 plan.lacking = sorted({*expected} & lacking)
-            if version.bytes > OLDER_BLOB_BYTES_MAX:
+            if version.bytes > OLDER_BLOB_BYTES_MAX or len(version.blobs) > OLDER_MODEL_FILES_MAX:
                 plan.older = sorted({*plan.expected} & name_sites_with_small_files(self._site))
             rows.append(plan)
         return rows

@@ -40,7 +40,7 @@ def _is_fit(record: SiteRecord, kind: ModelKind) -> bool:
 
 
 def name_sites_with_small_files(site: Site) -> set[str]:
-    """Return the members whose release takes no file above ``OLDER_BLOB_BYTES_MAX``."""
+    """Return the members whose release has the limits ``OLDER_BLOB_BYTES_MAX`` and ``OLDER_MODEL_FILES_MAX``."""
     older = (member for member in site.swim.members().values() if not supports(member.record, Capability.STREAMS_BLOBS))
     return {identity.claims.name for member in older if (identity := site.identities.get(member.site)) is not None}
 

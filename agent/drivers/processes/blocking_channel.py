@@ -27,7 +27,7 @@ from agent.foundation.errors import Malformed, Unreachable
 
 FRAME_BYTES_MAX = 16 << 20
 """The largest frames hold the tokens of all applications, or a number for each of 100,000 models."""
-DESCRIPTORS_MAX = 66
+DESCRIPTORS_MAX = 242
 """Most descriptors in one frame: the files of a model (``MODEL_FILES_MAX``), and the two of a hold-out."""
 READ_BYTES = 1 << 16
 """Small enough that the C library takes the buffer from its heap instead of mapping memory for each read."""

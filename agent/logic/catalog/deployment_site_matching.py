@@ -12,7 +12,9 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.replica_placement import ReplicaCandidate, holders
 from agent.logic.identity.claims import Claims
+from agent.wire.capability_levels import OWN_LEVEL
 from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.documents.kinds import capability_for_version
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.model_inventory import handover_key
 from agent.wire.residency_matching import Group, is_within
@@ -72,6 +74,8 @@ class PlacementCandidate(Struct):
     """Keys of models that it cannot serve, so that other sites replace it."""
     is_spared: bool = False
     """See ``ReplicaCandidate``."""
+    level: int = OWN_LEVEL
+    """Of its release. It cannot refuse a version whose document is withheld from it, so it must not be chosen."""
 
     def declines(self, key: bytes) -> bool:
         """Whether another site has to serve a version in its place."""
@@ -239,11 +243,12 @@ def chosen_among(
     deployment: Deployment, model: ModelVersion, sites: Iterable[PlacementCandidate], groups: Sequence[Group]
 ) -> list[SiteId]:
     """Choose the sites for the replicas. A chosen site that lacks resources reports a refusal and is skipped."""
-    key = model_key(model.name, model.version)
+    key, needs = model_key(model.name, model.version), capability_for_version(model)
     candidates = [
         ReplicaCandidate(site.site, site.place.tier, site.capacity, site.is_spared)
         for site in sites
-        if site.is_taking and not site.declines(key) and selects(deployment, model.residency, site.place, groups)
+        if site.is_taking and site.level >= needs and not site.declines(key)
+        if selects(deployment, model.residency, site.place, groups)
     ]
     return holders(deployment.model, deployment.replicas, candidates)
 

@@ -31,7 +31,7 @@ class DeploymentPlan(JsonObject):
     lacking: Sequence[str] | None = None
     """Only for some kinds: the selected sites that are unfit for the kind. They are not among the expected ones."""
     older: Sequence[str] = ()
-    """Only for a model of more than 16 GiB: the expected sites whose release takes no file that large."""
+    """Only for a model of more than 16 GiB or 64 files: the expected sites whose release has these limits."""
 
 
 class AffectedHolding(HoldingRow):

@@ -25,6 +25,7 @@ from agent.wire.documents.publisher import KEY_CLAIM, PUBLISHER, KeyClaim, Publi
 from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
 from agent.wire.documents.site_move import MOVE, SiteMove
 from agent.wire.documents.stream import Stream, StreamTable
+from agent.wire.limits import OLDER_MODEL_FILES_MAX
 from agent.wire.messagepack_codec import Tagged
 
 B = TypeVar("B", bound=Body)
@@ -78,6 +79,11 @@ def _examples(*patterns: str) -> tuple[str, ...]:
     return tuple(pattern.replace("*", "x") for pattern in patterns)
 
 
+def capability_for_version(version: bodies.ModelVersion) -> Capability:
+    """What a site needs to read the model version."""
+    return Capability.STREAMS_BLOBS if len(version.blobs) > OLDER_MODEL_FILES_MAX else Capability.BASE
+
+
 def capability_for_job(job: Job) -> Capability:
     """What a site needs to read the job."""
     if job.privacy.group_column:
@@ -98,6 +104,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         ending={"is_retired": True},
         is_in_use=lambda version: not version.is_retired,
         expires=True,
+        needs=capability_for_version,
         table=tables.ModelTable,
         table_name=tables.IS_VERSION,
     ),

@@ -233,7 +233,7 @@ def _entry_of(member: Member | None, identity: Identity | None) -> _Entry:
         is_older,
         ignores_metering,
         (member.state, record.status, claims),
-        (is_living, is_older, ignores_metering, ignores_demand, _fitness(record), member.refused, claims),
+        (is_living, is_older, ignores_metering, ignores_demand, record.level, _fitness(record), member.refused, claims),
         member.ready if is_living else _NO_KEYS,
         ignores_demand,
         _list_drained(member),

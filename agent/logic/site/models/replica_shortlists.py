@@ -84,4 +84,5 @@ class ReplicaShortlists:
             self.takes_replicas(member.record),
             refuses=member.refused,
             is_spared=self._index.is_spared(member.record),
+            level=member.record.level,
         )

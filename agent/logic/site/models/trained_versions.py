@@ -143,7 +143,8 @@ class DeployedCatalog:
 
     def needs_of(self, deployment: Deployment) -> Capability:
         """What a site needs to hear of this deployment's version."""
-        needs = self._catalog.needs_of(Key("deployment", deployment.model))
+        keys = Key("deployment", deployment.model), Key("model", f"{deployment.model}:{deployment.version}")
+        needs = max(map(self._catalog.needs_of, keys))
         return max(needs, Capability.STANDING_JOBS) if self.is_from_job(deployment) else needs
 
     def start_of(self, deployment: Deployment, ready: Container[bytes]) -> str:

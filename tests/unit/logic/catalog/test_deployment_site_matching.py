@@ -11,9 +11,11 @@ from agent.logic.catalog.deployment_site_matching import (
     Rivals,
     SiteProperties,
     SiteResources,
+    chosen_among,
     placements,
     unable,
 )
+from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Body, Deployment, Document, ModelVersion, Stamp
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
@@ -175,3 +177,10 @@ def test_a_model_of_another_server_is_for_sites_that_have_the_server() -> None:
     assert (placed.model, placed.reason) == (None, "this site has no [upstreams.big]")
     assert wanted(known, upstreams=frozenset({"big"})) == [version]
     assert version.name_at_upstream == "llama3.2:3b"
+
+
+@pytest.mark.parametrize(("files", "is_chosen"), [(64, True), (65, False)])
+def test_no_replica_is_placed_at_a_site_that_cannot_read_the_version(files, is_chosen) -> None:
+    version = replace(model("m"), weights=bytes(32), more_files=(Digest(bytes(32)),) * (files - 2))
+    older = member(1, level=Capability.RECOVERY)
+    assert (older.site in chosen_among(Deployment("m", "1", (), replicas=2), version, [ME, older], ())) == is_chosen
