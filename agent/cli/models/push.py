@@ -20,7 +20,7 @@ from agent.cli.models.placement_text import describe_sites, report_other_sites
 from agent.cli.models.push_documents import PushPlan, check_no_place, draft_documents, read_golden
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.push_preparation import complete_options, fetch_model, prepare_model
-from agent.cli.models.push_upload import hash_files, upload_files, warn_of_older_sites
+from agent.cli.models.push_upload import check_room, hash_files, upload_files, warn_of_older_sites
 from agent.cli.models.push_waiting import WaitResult, WaitTimeouts, read_site_ids, wait_until_served
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
 from agent.cli.models.scaling_reports import open_scaling_reports
@@ -215,6 +215,7 @@ def _publish(
 ) -> _Published:
     """Upload, try and publish the model. This can be repeated at another site, as it keeps nothing of the first."""
     client = caller.client
+    check_room(client, options, model.files)
     digests = hash_files(model.files)
     plan = PushPlan(
         client,

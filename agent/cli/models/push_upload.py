@@ -1,25 +1,45 @@
 """Brings the files of a push to the site: only those that it lacks, and only if all of them fit."""
 
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from typing import Final
+from urllib.parse import urlencode
 
 from agent.cli.models.model_files import ModelFile
+from agent.cli.models.push_options import PushOptions
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.client import AdminClient
+from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.cli.shared.resumable_upload import ask_about_upload
 from agent.cli.shared.step_progress import ReadCounter, showing
-from agent.foundation.errors import NotFound, OutsideResidency
+from agent.foundation.errors import NotFound, OutsideResidency, Refused
 from agent.foundation.ids import Digest
 from agent.wire.answers.blobs import StoredBlob
-from agent.wire.answers.publishing import DeploymentPlan
+from agent.wire.answers.publishing import DeploymentPlan, PresentDeployment
 from agent.wire.limits import OLDER_BLOB_BYTES_MAX, OLDER_MODEL_FILES_MAX
 
 ASKED_FROM_BYTES: Final = 64 << 20
 """A smaller model is uploaded sooner than the site is asked about its files."""
+
+
+def check_room(client: AdminClient, options: PushOptions, files: Sequence[ModelFile]) -> None:
+    """Raise ``DiskFull`` or ``StoreFault`` if the sizes alone show that the files do not fit at the site."""
+    sizes = [file.bytes for file in files]
+    if sum(sizes) < ASKED_FROM_BYTES:
+        return
+    # A push without a version turns out to repeat one only when its digests are known.
+    known = [row for row in list_versions(client, options.name) if row.bytes == sum(sizes)]
+    if options.no_deploy and any(row.is_retired for row in known):
+        return  # it may stay retired, and then nothing is uploaded
+    residency = options.residency
+    if residency is None:
+        placed = PresentDeployment.read(client.get("/1/publishing", model=options.name))
+        residency = tuple(known[-1].residency if known else placed.residency)
+    with suppress(NotFound, Refused):  # the site is older, or the upload will turn to another one
+        client.post(f"/1/upload-room?{urlencode({'residency': ' '.join(residency)})}", {"sizes": sizes})
 
 
 def hash_files(files: Sequence[ModelFile]) -> list[Digest]:

@@ -45,7 +45,15 @@ REFRESH_S = 600.0
 """A site deletes a file after an hour unless a document names it, so earlier files are renewed during a long upload."""
 SHOWN_FROM_BYTES = 1 << 20
 """A smaller upload is over before anybody wonders."""
-_ONLY_READ = ("/1/publishing/", "/1/jobs/draft", "/1/contracts", "/1/uploads/", "/1/moves/plan", "/1/reviews")
+_ONLY_READ = (
+    "/1/publishing/",
+    "/1/jobs/draft",
+    "/1/contracts",
+    "/1/uploads/",
+    "/1/upload-room",
+    "/1/moves/plan",
+    "/1/reviews",
+)
 """POST requests that may be sent twice."""
 _RUN_MODEL = ("/ask", "/infer", "/v1/chat/completions", "/v1/embeddings", "/v1/rerank")
 """Without an idempotency key, these may run at several sites, as they may behind any gateway."""

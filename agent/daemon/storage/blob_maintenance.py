@@ -159,7 +159,7 @@ class AdminBlobs:
         return [
             web.get("/1/blobs", show),
             web.post("/1/blobs", upload),
-            self.uploads.route(),
+            *self.uploads.routes(),
             web.post("/1/blobs/collect", collect),
             web.post("/1/blobs/verify", verify),
         ]

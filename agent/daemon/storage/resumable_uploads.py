@@ -2,6 +2,7 @@
 
 ======  =========================  ==================================================================================
 POST    /1/uploads/{digest}        ``?bytes=ALL&at=OFFSET``, with the next piece or none -> ``{"at", "is_stored"}``
+POST    /1/upload-room             ``{"sizes"}`` -> ``{}``, or an error if files of these sizes cannot fit
 ======  =========================  ==================================================================================
 
 A piece at another offset than the site's is ignored, and the answer says where to go on. No request outlives its piece,
@@ -15,7 +16,7 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import answer, read_digest
+from agent.daemon.api.json_bodies import answer, read_digest, read_object
 from agent.daemon.api.logins import LOGIN
 from agent.daemon.api.roles import LoginRoute
 from agent.drivers.blobs.blob_store import BlobStore
@@ -57,9 +58,10 @@ class ResumableUploads:
         """By the id of the sender's key, so that nobody can spoil another's upload, and by digest."""
         self._places = asyncio.Semaphore(PIECES_AT_ONCE_MAX)
 
-    def route(self) -> web.RouteDef:
-        """Return the route. What the files are for is recorded with the document that names them."""
-        return LoginRoute(("publisher", "submitter"), web.post("/1/uploads/{digest}", self._receive), is_change=False)
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes. What the files are for is recorded with the document that names them."""
+        routes = web.post("/1/uploads/{digest}", self._receive), web.post("/1/upload-room", self._check_room)
+        return [LoginRoute(("publisher", "submitter"), route, is_change=False) for route in routes]
 
     async def discard_abandoned(self) -> None:
         """Delete uploads that nobody continues, until cancelled."""
@@ -73,11 +75,29 @@ class ResumableUploads:
             for upload in self._unfinished.values():
                 upload.file.close()
 
+    async def _check_room(self, request: web.Request) -> web.Response:
+        """Refuse files that cannot fit whatever their digests are, since hashing them may take an hour."""
+        self._require_within(request)
+        sizes = (await read_object(request)).get("sizes")
+        if not isinstance(sizes, list) or len(sizes) > MODEL_FILES_MAX:
+            raise UsageError(f"sizes: expected a list of at most {MODEL_FILES_MAX} numbers")
+        if not all(type(size) is int and 0 <= size <= BLOB_BYTES_MAX for size in sizes):
+            raise UsageError("sizes: expected numbers of bytes", why=f"the limit is {BLOB_BYTES_MAX >> 30} GiB")
+        stored = {size for _, size, _ in (await asyncio.to_thread(self._blobs.files)).values()}
+        sender = _identify_sender()
+        begun_bytes = sum(upload.bytes for (key, _), upload in self._unfinished.items() if key == sender)
+        if (needed_bytes := sum(size for size in sizes if size not in stored) - begun_bytes) > 0:
+            await asyncio.to_thread(self._blobs.require_room, needed_bytes)
+        return answer({})
+
+    def _require_within(self, request: web.Request) -> None:
+        if not self._is_within(residency := tuple(request.query.get("residency", "").split())):
+            raise OutsideResidency(f"this site is outside {', '.join(residency):.200}")
+
     async def _receive(self, request: web.Request) -> web.Response:
         digest = read_digest(request.match_info["digest"])
         size, at = _read_count(request, "bytes"), _read_count(request, "at")
-        if not self._is_within(residency := tuple(request.query.get("residency", "").split())):
-            raise OutsideResidency(f"this site is outside {', '.join(residency):.200}")
+        self._require_within(request)
         piece = await self._read_piece(request)
         if at + len(piece) > size or (len(piece) % CHUNK_BYTES and at + len(piece) != size):
             raise UsageError("the piece does not fit the file", why=f"it must end after a multiple of {CHUNK_BYTES}")
@@ -85,8 +105,7 @@ class ResumableUploads:
             if "room" in request.query:  # for all files that the client is about to send
                 room_bytes = _read_count(request, "room", MODEL_FILES_MAX * BLOB_BYTES_MAX)
                 await asyncio.to_thread(self._blobs.require_room, room_bytes)
-            login = LOGIN.get()
-            reached = await self._append((login.key_id if login else b"", digest), size, at, piece)
+            reached = await self._append((_identify_sender(), digest), size, at, piece)
             if reached < size:
                 return answer(UploadProgress(at=reached, is_stored=False))
         self._on_stored(digest)
@@ -158,6 +177,12 @@ class ResumableUploads:
         if self._unfinished.get(name) is upload:
             del self._unfinished[name]
         await asyncio.to_thread(upload.file.close)
+
+
+def _identify_sender() -> bytes:
+    """Return the id of the login's key; empty for the operator."""
+    login = LOGIN.get()
+    return login.key_id if login else b""
 
 
 def _read_count(request: web.Request, key: str, most: int = BLOB_BYTES_MAX) -> int:

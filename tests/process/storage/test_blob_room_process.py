@@ -129,3 +129,38 @@ def test_a_retired_version_goes_everywhere_and_room_comes_of_it(sites: list[Daem
         lambda: hamburg.model("o", "1")["state"] == "ready", 60, "n:1 goes and o:1 fits", [hamburg]
     )  # it had been trying all the while
     assert hamburg.json("blobs", "list")["used_bytes"] <= 20 << 20
+
+
+@pytest.fixture(scope="module")
+def small_site() -> Iterator[Daemon]:
+    with that_met({"small": "DE"}, lambda site: site.configure("[storage]\nblob_bytes_max = 100_000_000\n")) as sites:
+        yield sites[0]
+
+
+def test_a_push_that_cannot_fit_is_refused_before_its_files_are_read(small_site: Daemon, tmp_path: Path) -> None:
+    weights = TensorProto(name="w", data_type=TensorProto.FLOAT, dims=[50 << 30], data_location=TensorProto.EXTERNAL)
+    weights.external_data.add(key="location", value="w.bin")
+    with (tmp_path / "w.bin").open("wb") as file:
+        file.truncate(200 << 30)  # a hole, which takes minutes to hash
+    graph = helper.make_graph(
+        [helper.make_node("Gather", ["w", "x"], ["y"])],
+        "huge",
+        [helper.make_tensor_value_info("x", TensorProto.INT64, ["n"])],
+        [helper.make_tensor_value_info("y", TensorProto.FLOAT, ["n"])],
+        [weights],
+    )
+    (path := tmp_path / "huge.onnx").write_bytes(helper.make_model(graph).SerializeToString())
+    refused = small_site.cli("model", "push", str(path), "--name", "huge", ok=False)
+    assert "the quota for blobs is used up" in refused.stderr
+
+
+def test_a_push_is_repeated_at_a_site_that_has_no_room_for_a_second_copy(small_site: Daemon, tmp_path: Path) -> None:
+    path = save_model(
+        tmp_path / "m.onnx",
+        [helper.make_node("Gather", ["w", "x"], ["y"])],
+        [("x", TensorProto.INT64, ["n"])],
+        [("y", TensorProto.FLOAT, ["n"])],
+        [numpy_helper.from_array(np.zeros(17 << 20, np.float32), "w")],
+    )
+    for name in ("m", "m", "other"):
+        push(small_site, path, "1", "--no-deploy", "--no-check", name=name)

@@ -59,7 +59,7 @@ OPEN = {
         POST /1/jobs/draft, GET /1/jobs/{job}/columns, GET /1/jobs/{job}/result/{part}, POST /1/contracts,
         POST /1/statistics
     """,
-    ("submitter", "publisher", "admin"): "POST /1/uploads/{digest}",
+    ("submitter", "publisher", "admin"): "POST /1/uploads/{digest}, POST /1/upload-room",
     ("publisher", "admin"): """
         GET /1/publishing, POST /1/publishing/plan, GET /1/publishing/reason, POST /1/publishing/check,
         GET /1/publishing/served, GET /1/placement/hosts, GET /1/rollouts/accuracy, GET /1/rollouts/baseline,
