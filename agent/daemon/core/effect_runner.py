@@ -393,10 +393,15 @@ class EffectRunner:
         return sources, set(map(short, effect.metered)), {short(site): role for site, role in effect.roles}
 
     async def _report_arrival(self, digest: Digest) -> None:
-        """Feed ``BlobArriving`` once the fetch has received data."""
+        """Feed ``BlobArriving`` once the fetch has received data, or is verifying what an earlier one has received."""
+        # Otherwise a job would wait for ever for a fetch that checks the same file again and again, and then fails.
+        former = self._blobs.last_progress(digest)
+        counts_check = former is None or former.wire_bytes > 0
         while True:
             await asyncio.sleep(ARRIVAL_LOOK_S)
-            if (progress := self._blobs.progress(digest)) is not None and progress.wire_bytes:
+            if (progress := self._blobs.progress(digest)) is None:
+                continue
+            if progress.wire_bytes or (counts_check and progress.waits_for == "checking" and progress.stored_bytes):
                 self._feed(BlobArriving(digest))
                 return
 

@@ -22,6 +22,7 @@ REASONS: Final = {
     "sources lack the rest": "its sources do not have the rest yet",
     "sources fail": "its sources do not respond",
     "no source": "looking for a site that has it",
+    "queued": "waiting for this site's other downloads",
 }
 """Words for ``FetchProgress.waits_for``. If the files of a model differ, the first of these counts."""
 _LACKS_SPACE: Final = ("the disk is full", "the quota for blobs is used up")

@@ -33,6 +33,7 @@ from agent.drivers.blobs.fetch import BlobFetch
 from agent.drivers.blobs.fetch_progress import FetchProgress
 from agent.drivers.blobs.file_writing import BlobFiles, IncomingBlob, PartialFile, absent, file_chunks, name_of
 from agent.drivers.blobs.layout_files import LayoutFiles
+from agent.drivers.blobs.manifest_cache import ManifestCache
 from agent.drivers.blobs.model_space import ModelSpace
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.directory_fsync_and_listing import blobs_in
@@ -43,16 +44,15 @@ from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.foundation.randomness import Rng
 from agent.logic.distribution.fetch_events import FetchNotice, SourceRole
 from agent.logic.distribution.known_bases import KnownBases
-from agent.logic.distribution.manifest import MANIFEST_BYTES_MAX, Manifest, parse
+from agent.logic.distribution.manifest import Manifest, parse
 from agent.logic.distribution.tensor_layout import encode_layout
-from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MODEL_FILES_MAX
+from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES
 
 FETCHES_MAX: Final = 64
-"""Concurrent fetches; each may buffer 8 MiB."""
+"""Concurrent fetches; each may buffer 8 MiB. Further ones wait their turn."""
 
-MANIFESTS_CACHED_MAX: Final = 2 * MODEL_FILES_MAX
-MANIFEST_BYTES_CACHED_MAX: Final = 2 * MANIFEST_BYTES_MAX
-"""Parsed manifests kept in memory: those of two of the largest models."""
+WAITING_FETCHES_MAX: Final = 10_000
+"""The updates of one round. Each holds only the names of its sources."""
 
 VERIFIED_FOR_S: Final = 600.0
 """Time for which verified data counts as intact: it is still in the page cache, so reading it again proves
@@ -92,11 +92,12 @@ class BlobStore:
         self.known_bases: KnownBases | None = None
         """Set by a running site. Without it, a fetch finds equal chunks in other blobs, but no tensors."""
         self._rng = rng or Rng(secrets.randbits(64))
-        self._parsed: dict[Digest, Manifest] = {}
+        self._parsed = ManifestCache()
+        self._turns = asyncio.Semaphore(FETCHES_MAX)
         self._fetches: dict[Digest, BlobFetch] = {}
         self._ended: dict[Digest, FetchProgress] = {}
         self._verified: dict[Digest, tuple[Fingerprint, float]] = {}
-        """Verified blobs: the file as it was then, and the time."""
+        """Verified blobs: the file as it was then, and the time. Of data that was written, the oldest counts."""
 
     # --- reading (any process, synchronous) ------------------------------------------------------
     def is_held(self, digest: Digest) -> bool:
@@ -131,10 +132,7 @@ class BlobStore:
         """Return the parsed manifest; errors as ``read_manifest``, and ``Malformed``."""
         if (known := self._parsed.get(digest)) is None:
             known = parse(digest, self.read_manifest(digest))
-            cached_bytes = sum(len(manifest.chunks.entries) for manifest in (known, *self._parsed.copy().values()))
-            if len(self._parsed) >= MANIFESTS_CACHED_MAX or cached_bytes > MANIFEST_BYTES_CACHED_MAX:
-                self._parsed.clear()
-            self._parsed[digest] = known
+            self._parsed.add(digest, known)
         return known
 
     def read_chunk(self, digest: Digest, index: int) -> bytes:
@@ -224,7 +222,7 @@ class BlobStore:
 
     def demote(self, digest: Digest) -> None:
         """Turn a damaged blob into a partial one, which the next fetch repairs."""
-        self._parsed.pop(digest, None)
+        self._parsed.discard(digest)
         self._files.demote(digest)
 
     # --- checking --------------------------------------------------------------------------------
@@ -233,7 +231,7 @@ class BlobStore:
 
         Rebuilding reads the whole blob. Errors as ``manifest``.
         """
-        self._parsed.pop(digest, None)
+        self._parsed.discard(digest)
         try:
             return self.manifest(digest)
         except (Corruption, NotFound):
@@ -266,7 +264,7 @@ class BlobStore:
             self.read_chunk(digest, index)
         if not self.is_held(digest):  # the chunks came from a partial file
             raise absent(digest)
-        self._note_verified(digest, status)
+        self._note_verified(digest, status, monotonic_s())
 
     async def verified_path(self, digest: Digest) -> Path:
         """As ``path``, but verify data that was not verified recently; errors as ``check``."""
@@ -284,10 +282,10 @@ class BlobStore:
     def _status(self, digest: Digest) -> Fingerprint:
         return _fingerprint(self.path(digest).stat())
 
-    def _note_verified(self, digest: Digest, status: Fingerprint) -> None:
+    def _note_verified(self, digest: Digest, status: Fingerprint, at: float) -> None:
         if len(self._verified) >= VERIFIED_MAX:
             self._verified.clear()
-        self._verified[digest] = status, monotonic_s()
+        self._verified[digest] = status, at
 
     # --- putting ---------------------------------------------------------------------------------
     async def put_file(self, path: Path, chunks: range | None = None) -> Digest:
@@ -299,11 +297,11 @@ class BlobStore:
             NotFound, Refused: the file is missing, not regular or too large.
             StoreFault: the disk is full or broken; nothing is left behind.
         """
-        return self._stored(await asyncio.to_thread(self._put, file_chunks(path, chunks)))
+        return self._stored(*await asyncio.to_thread(self._put, file_chunks(path, chunks)))
 
     async def put_bytes(self, data: bytes) -> Digest:
         """Store ``data``; errors as ``put_file``."""
-        return self._stored(await asyncio.to_thread(self._put, [data]))
+        return self._stored(*await asyncio.to_thread(self._put, [data]))
 
     async def put_stream(self, stream: AsyncIterator[bytes | memoryview], *, bytes_max: int = BLOB_BYTES_MAX) -> Digest:
         """Store a stream of pieces of any size; errors as ``put_file``.
@@ -338,15 +336,15 @@ class BlobStore:
 
     async def publish(self, writer: IncomingBlob) -> Digest:
         """Store a blob that has all of its chunks; errors as ``put_file``."""
-        return self._stored(await asyncio.to_thread(writer.publish))
+        return self._stored(await asyncio.to_thread(writer.publish), writer.began_at)
 
-    def _stored(self, digest: Digest) -> Digest:
+    def _stored(self, digest: Digest, began_at: float) -> Digest:
         """Update the state for a stored blob. It may have existed before, marked for removal."""
         self.retain((digest,))
-        self._parsed.pop(digest, None)
+        self._parsed.discard(digest)
         if digest not in self._fetches:
             self._files.drop_partial(digest)
-        self._note_verified(digest, self._status(digest))
+        self._note_verified(digest, self._status(digest), began_at)
         return digest
 
     def retain(self, digests: Iterable[Digest]) -> None:
@@ -360,11 +358,11 @@ class BlobStore:
             if not self.is_held(digest):
                 raise Busy(f"blob {short(digest)} was just being removed", mend="store it again")
 
-    def _put(self, chunks: Iterable[bytes]) -> Digest:
+    def _put(self, chunks: Iterable[bytes]) -> tuple[Digest, float]:
         with contextlib.closing(IncomingBlob(self._files, BLOB_BYTES_MAX)) as writer:
             for chunk in chunks:
                 writer.add(chunk)
-            return writer.publish()
+            return writer.publish(), writer.began_at
 
     # --- fetching --------------------------------------------------------------------------------
     async def fetch(
@@ -392,7 +390,7 @@ class BlobStore:
         Raises:
             Unreachable: the sources lack it or do not answer; the text gives each reason.
             Refused: the blob is larger than ``bytes_max``.
-            Busy: ``FETCHES_MAX`` blobs are being fetched.
+            Busy: ``WAITING_FETCHES_MAX`` fetches wait for their turn.
             StoreFault: the disk is full or broken.
         """
         self._files.cancel_removal(digest)
@@ -400,18 +398,18 @@ class BlobStore:
             return self.path(digest)
         fetch = self._fetches.get(digest)
         if fetch is None:
-            if len(self._fetches) >= FETCHES_MAX:
-                raise Busy("too many blobs are being fetched", why=f"the limit is {FETCHES_MAX}")
+            if len(self._fetches) >= FETCHES_MAX + WAITING_FETCHES_MAX:
+                raise Busy("too many blobs are being fetched", why=f"{WAITING_FETCHES_MAX:,} wait for their turn")
             from agent.drivers.blobs.chunk_reuse import ChunkReuse  # noqa: PLC0415 - not needed to start a site
 
             reuse = ChunkReuse(self._files, digest, self.known_bases)
             fetch = BlobFetch(PartialFile(self._files, digest), reuse, digest, bytes_max, self._rng)
             self._fetches[digest] = fetch
-            fetch.start(partial(self._forget, digest, fetch))
+            fetch.start(self._turns, partial(self._forget, digest, fetch))
         fetch.on_notice = on_notice or fetch.on_notice
         fetch.add(sources, metered, roles)
         await fetch.wait()
-        self._note_verified(digest, self._status(digest))
+        self._note_verified(digest, self._status(digest), fetch.began_at)
         return self.path(digest)
 
     def add_sources(
@@ -438,7 +436,7 @@ class BlobStore:
         """
         if digest in self._fetches:
             raise Busy(f"blob {short(digest)} is being fetched")
-        self._parsed.pop(digest, None)
+        self._parsed.discard(digest)
         self._files.mark_removed(digest)
         await asyncio.to_thread(self._files.remove, digest)
 

@@ -85,6 +85,9 @@ class StreamingSource(ChunkSource, Protocol):
 class ChunkSink(Protocol):
     """Stores chunks. Synchronous; called in threads, ``write`` and ``note_stored`` from several at once."""
 
+    found_bytes: int
+    """What ``open`` has found intact so far; it may be read meanwhile."""
+
     def known_manifest(self) -> bytes | None:
         """Return the encoded manifest if it is stored already."""
         ...

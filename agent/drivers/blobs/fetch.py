@@ -81,14 +81,16 @@ class BlobFetch:
         """When the transfer began."""
         self._meter = ProgressMeter()
         self._step: LocalStep | None = None
+        self.began_at = monotonic_s()
+        """No chunk was verified earlier."""
         self._task: asyncio.Task[None] | None = None
         self._on_end: Callable[[], object] = lambda: None
         self._waiting = 0
         self._answered = ""
         """The source that has sent the manifest."""
 
-    def start(self, on_end: Callable[[], object]) -> None:
-        """Begin in the running loop; ``on_end`` is called when no more callers may join."""
+    def start(self, turns: asyncio.Semaphore, on_end: Callable[[], object]) -> None:
+        """Begin once one of the ``turns`` is free; ``on_end`` is called when no more callers may join."""
         self._on_end = on_end
 
         def ended(task: asyncio.Task[None]) -> None:
@@ -96,7 +98,7 @@ class BlobFetch:
             if not task.cancelled():
                 task.exception()  # mark the exception as retrieved: every waiter may be cancelled
 
-        self._task = asyncio.create_task(self._run(), name=f"fetch-{short(self._digest)}")
+        self._task = asyncio.create_task(self._run_in_turn(turns), name=f"fetch-{short(self._digest)}")
         self._task.add_done_callback(ended)
 
     def add(
@@ -151,6 +153,12 @@ class BlobFetch:
                 self._task.cancel()
                 await asyncio.wait([self._task])
 
+    async def _run_in_turn(self, turns: asyncio.Semaphore) -> None:
+        self._step = "queued"
+        async with turns:
+            self._step, self.began_at = None, monotonic_s()
+            await self._run()
+
     async def _run(self) -> None:
         try:
             encoded = await asyncio.to_thread(self._sink.known_manifest)
@@ -163,7 +171,7 @@ class BlobFetch:
                     why=f"at most {self._bytes_max} are allowed here",
                 )
             self._step = "checking"
-            held = await asyncio.to_thread(self._sink.open, encoded, manifest)
+            held = await self._open(encoded, manifest)
             await self._reuse_chunks(manifest, held)
             self._step = None
             self._meter.restart_rates(monotonic_s())
@@ -242,6 +250,17 @@ class BlobFetch:
         return encoded
 
     # --- what is here already --------------------------------------------------------------------
+    async def _open(self, encoded: bytes, manifest: Manifest) -> ChunkSet:
+        """Open the partial file, and count its chunks as they are verified. That may take minutes."""
+        task = asyncio.create_task(asyncio.to_thread(self._sink.open, encoded, manifest))
+        try:
+            while not task.done():
+                self._meter.begin(manifest.bytes, self._sink.found_bytes, monotonic_s())
+                await asyncio.wait([task], timeout=SIGN_OF_LIFE_S)
+            return task.result()
+        finally:
+            await _cancel([task])
+
     async def _reuse_chunks(self, manifest: Manifest, held: ChunkSet) -> None:
         """Store the chunks that other blobs have, and add them to ``held``. That may take minutes, and is progress."""
 

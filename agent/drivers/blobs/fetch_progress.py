@@ -11,8 +11,9 @@ RECENT_S: Final = 5.0
 SAMPLE_S: Final = 0.25
 
 
-LocalStep = Literal["checking", "storing"]
-"""A fetch looks for its chunks on this disk first, and makes the file durable last. Both can take minutes."""
+LocalStep = Literal["queued", "checking", "storing"]
+"""A fetch waits for its turn, looks for its chunks on this disk, and at last makes the file durable. Each can take
+minutes."""
 
 
 class FetchProgress(Struct):

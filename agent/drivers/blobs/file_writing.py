@@ -17,6 +17,7 @@ from typing import BinaryIO
 
 from agent.drivers.blobs.quota import BlobQuota
 from agent.drivers.system import linux_calls
+from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.disk_errors import as_store_fault, fault_of
 from agent.drivers.system.state_files import BY_UMASK, replace_file
@@ -162,6 +163,7 @@ class IncomingBlob:
     def __init__(self, files: BlobFiles, bytes_max: int) -> None:
         self._files = files
         self._bytes_max = min(bytes_max, BLOB_BYTES_MAX)
+        self.began_at = monotonic_s()
         self._manifest = ManifestBuilder()
         self._is_closed = False
         self._lock = threading.Lock()
@@ -227,6 +229,7 @@ class PartialFile:
         self._file: BinaryIO | None = None
         self._map: BinaryIO | None = None
         self._bits = bytearray()
+        self.found_bytes = 0
         self._is_closed = False
         self._lock = threading.Lock()
         """Protects the file from being closed while a thread still writes."""
@@ -250,7 +253,7 @@ class PartialFile:
                 descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
                 self._file = os.fdopen(descriptor, "r+b", 0)
                 self._file.truncate(manifest.bytes)
-                held = ChunkSet(len(manifest.chunks), _intact_chunks(self._file, manifest, self._is_cancelled))
+                held = ChunkSet(len(manifest.chunks), self._find_chunks(self._file, manifest))
                 self._map = self._files.map_path(self._digest).open("wb", 0)
                 self._bits = held.bitmap.copy()
                 _write_all(self._map, self._bits)
@@ -264,6 +267,11 @@ class PartialFile:
                 self._discard()
             raise
         return held
+
+    def _find_chunks(self, file: BinaryIO, manifest: Manifest) -> Iterator[int]:
+        for index in _intact_chunks(file, manifest, self._is_cancelled):
+            self.found_bytes += manifest.length(index)
+            yield index
 
     def _is_cancelled(self) -> bool:
         """Whether another thread has called ``close``."""

@@ -112,7 +112,7 @@ class TrustFetched(Struct):
 
 
 class BlobArriving(Struct):
-    """A fetch that takes a while has received data. That holds until its ``BlobStored`` or ``BlobFailed``."""
+    """A fetch that takes a while is making progress. That holds until its ``BlobStored`` or ``BlobFailed``."""
 
     digest: Digest
 

@@ -265,16 +265,30 @@ async def test_a_disk_that_fails_a_fetch_ends_the_fetch_and_nothing_else(
     assert await rig.settled() == [BlobFailed(MISSING, "[Errno 2] No such file or directory")]
 
 
-@pytest.mark.parametrize("wire_bytes", [0, 1])
-async def test_a_long_fetch_is_reported_as_arriving_only_if_data_comes(rig: Rig, monkeypatch, wire_bytes) -> None:
+@pytest.mark.parametrize(
+    ("wire_bytes", "waits_for", "former_wire_bytes", "is_arriving"),
+    [
+        (0, "no source", None, False),
+        (1, None, 0, True),
+        (0, "checking", None, True),
+        (0, "checking", 1, True),
+        (0, "checking", 0, False),
+    ],
+)
+async def test_a_long_fetch_is_reported_as_arriving_only_if_it_makes_progress(
+    rig: Rig, monkeypatch, wire_bytes, waits_for, former_wire_bytes, is_arriving
+) -> None:
     async def fetch(*_: object) -> None:
         await asyncio.sleep(0.05)
 
     monkeypatch.setattr("agent.daemon.core.effect_runner.ARRIVAL_LOOK_S", 0.001)
     monkeypatch.setattr(rig.blobs, "fetch", fetch)
-    monkeypatch.setattr(rig.blobs, "progress", lambda _: SimpleNamespace(wire_bytes=wire_bytes))
+    progress = SimpleNamespace(wire_bytes=wire_bytes, waits_for=waits_for, stored_bytes=1)
+    former = None if former_wire_bytes is None else SimpleNamespace(wire_bytes=former_wire_bytes)
+    monkeypatch.setattr(rig.blobs, "progress", lambda _: progress)
+    monkeypatch.setattr(rig.blobs, "last_progress", lambda _: former)
     rig.effect_runner.perform(FetchBlob(MISSING, ((SITE, WHERE),)))
-    assert await rig.settled() == [BlobArriving(MISSING)] * wire_bytes + [BlobStored(MISSING)]
+    assert await rig.settled() == [BlobArriving(MISSING)] * is_arriving + [BlobStored(MISSING)]
 
 
 async def test_a_blob_that_was_made_anew_before_its_removal_stays(rig: Rig) -> None:

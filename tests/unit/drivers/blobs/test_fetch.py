@@ -1,13 +1,14 @@
 import asyncio
 import hashlib
 import os
+import threading
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
 import pytest
 
-from agent.drivers.blobs import fetch, quota
+from agent.drivers.blobs import blob_store, fetch, file_writing, quota
 from agent.drivers.blobs.blob_store import BlobStore, ChunkSource
 from agent.foundation.errors import Corruption, NotFound, Refused, StoreFault, Unreachable
 from agent.foundation.ids import Digest
@@ -349,3 +350,65 @@ async def test_a_source_that_never_answers_is_left_behind(
     silent: ChunkSource = Silent(source.store, "silent")
     path = await asyncio.wait_for(sink(tmp_path).fetch(digest, [silent, source]), 5)
     assert path.read_bytes() == DATA
+
+
+async def test_a_fetch_beyond_the_limit_waits_its_turn(tmp_path, origin, monkeypatch) -> None:
+    monkeypatch.setattr(blob_store, "FETCHES_MAX", 1)
+    source, digest = origin
+    source.gate = asyncio.Event()
+    store, other = sink(tmp_path), FromStore(source.store, "other")
+    given_up, later = await source.store.put_bytes(b"given up"), await source.store.put_bytes(b"later")
+    first = asyncio.create_task(store.fetch(digest, [source]))
+    await source.is_held_up.wait()
+    second, third = (asyncio.create_task(store.fetch(one, [other])) for one in (given_up, later))
+    await asyncio.sleep(0.01)
+    assert (store.progress(later).waits_for, other.sent) == ("queued", 0)
+    second.cancel()
+    source.gate.set()
+    await first
+    assert (await third).read_bytes() == b"later"
+    assert not store.is_fetching(given_up)
+    assert not store.is_held(given_up)
+
+
+@pytest.mark.parametrize(("took_s", "checks"), [(1.0, 0), (3600.0, 1)])
+async def test_the_file_of_a_long_fetch_is_checked_before_its_use(
+    tmp_path, origin, monkeypatch, took_s, checks
+) -> None:
+    source, digest = origin
+    source.gate = asyncio.Event()
+    store, checked = sink(tmp_path), []
+    fetching = asyncio.create_task(store.fetch(digest, [source]))
+    await source.is_held_up.wait()
+    monkeypatch.setattr(blob_store, "monotonic_s", lambda: fetch.monotonic_s() + took_s)
+    source.gate.set()
+    await fetching
+    verify = store._verify
+    monkeypatch.setattr(store, "_verify", lambda *given: checked.append(verify(*given)))
+    os.close(await store.open_checked(digest))
+    os.close(await store.open_checked(digest))
+    assert len(checked) == checks
+
+
+async def test_the_check_of_a_partial_file_shows_its_progress(tmp_path, monkeypatch) -> None:
+    store = sink(tmp_path)
+    digest = await store.put_bytes(DATA)
+    store.demote(digest)
+    find, may_go_on = file_writing._intact_chunks, threading.Event()
+
+    def find_slowly(*given):
+        for index in find(*given):
+            if index == 5:
+                may_go_on.wait(30)
+            yield index
+
+    monkeypatch.setattr(file_writing, "_intact_chunks", find_slowly)
+    monkeypatch.setattr(fetch, "SIGN_OF_LIFE_S", 0.001)
+    fetching = asyncio.create_task(store.fetch(digest, []))
+    async with asyncio.timeout(20):
+        while (found := store.progress(digest)) is None or found.stored_bytes < 5 * CHUNK_BYTES:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+    assert (found.waits_for, found.stored_bytes, found.total_bytes) == ("checking", 5 * CHUNK_BYTES, len(DATA))
+    assert found.saved_bytes == found.bytes_per_s == 0
+    may_go_on.set()
+    assert (await fetching).read_bytes() == DATA
