@@ -147,6 +147,19 @@ def test_sites_that_do_not_stream_get_and_give():
     assert min(outcome.sent) > 0.2
 
 
+@pytest.mark.parametrize("coded_share", [0.05, 0.5])
+def test_a_holder_that_does_not_stream_does_not_spoil_the_savings_on_a_slow_link(coded_share):
+    old = frozenset({2})
+    outcome = run(SLOW, sites=2, downlinks={1: 2.0}, not_streaming=old, unlisted_holders=old, coded_share=coded_share)
+    assert outcome.sent[2] < 0.03
+    assert outcome.last < 5 * coded_share + 0.2
+
+
+def test_a_holder_that_does_not_stream_takes_over_from_one_that_did():
+    old = frozenset({2})
+    assert run(SLOW, sites=2, not_streaming=old, unlisted_holders=old, coded_share=0.5, failures={0: 5.0}).last < 1.3
+
+
 def test_a_liar_costs_each_reader_one_request():
     outcome = run(SLOW, sites=10, liars=frozenset({3, 4}))
     assert outcome.last < 2.0

@@ -67,6 +67,8 @@ class _Lane:
     owed: int = 0
     """The chunks in ``runs``."""
     busy_since: float = 0.0
+    wire_bytes: int = 0
+    """Since the last stored chunk."""
 
     def take(self, count: int) -> range:
         """Remove the next chunks, which belong to one run."""
@@ -249,10 +251,11 @@ class SourceReader:
     async def _take_news(self, lane: _Lane, news: Received) -> None:
         name = self._source.name
         self._note_bytes(news.wire_bytes)
+        lane.wire_bytes += news.wire_bytes
         if news.stored:
-            stored = lane.take(news.stored)
+            stored, wire_bytes, lane.wire_bytes = lane.take(news.stored), lane.wire_bytes, 0
             await asyncio.to_thread(self._to.sink.note_stored, stored)
-            self._to.report(ChunksArrived(name, stored.start, len(stored)))
+            self._to.report(ChunksArrived(name, stored.start, len(stored), wire_bytes))
             self._pause_s, self._reported_at = 0.0, monotonic_s()
         if news.missing:
             self._to.report(ChunksFailed(name, lane.take(news.missing).start, news.missing, "missing"))

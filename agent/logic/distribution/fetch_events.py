@@ -55,6 +55,8 @@ class ChunksArrived(Struct):
     source: str
     first: int
     count: int
+    wire_bytes: int | None = None
+    """What a stream has carried for them; None: they came as they are."""
 
 
 class BytesArrived(Struct):

@@ -278,6 +278,11 @@ class Fetch:
         if (source := self._sources.get(event.source)) is None:
             return
         source.heard(event.count, self._now)
+        was_saving = source.is_saving
+        if event.wire_bytes is not None and not self._is_small:
+            source.note_coding(event.count, event.wire_bytes)
+        if source.is_saving != was_saving:
+            self._sources_changed()
         if source.failures:
             source.failures = 0
             self._choice.sources_changed()
@@ -298,7 +303,7 @@ class Fetch:
             self._effects.append(NearlyDone())
 
     def _could_send(self, source: Source) -> bool:
-        is_offering = source.role != "reserve" and source.pieces & self._missing.unasked_pieces
+        is_offering = not source.is_reserve and source.pieces & self._missing.unasked_pieces
         return not source.dropped and bool(source.in_flight or is_offering)
 
     def _data_came(self) -> None:
@@ -408,13 +413,13 @@ class Fetch:
     def _may_ask_blindly(self, source: Source) -> bool:
         if self._is_small:
             return True
-        is_spared = source.is_distant and len(self._sources) > 1
+        is_spared = source.is_costly and len(self._sources) > 1
         return not is_spared and source.name in list(self._sources)[:BLIND_SOURCES_MAX]
 
     def _request(self, source: Source, allowed: int) -> None:
         missing, window = self._missing, source.window
         if not missing.unasked_pieces:
-            is_held_back = source.role == "reserve" and self._choice.is_held_back(source, self._now)
+            is_held_back = source.is_reserve and self._choice.is_held_back(source, self._now)
             if not source.in_flight and (self._dry_spells or not is_held_back) and allowed == missing.all_pieces:
                 self._repeat_late_requests(source)
             return

@@ -8,9 +8,16 @@ from typing import Final
 from agent.logic.distribution.fetch_events import SourceRole
 from agent.logic.distribution.missing_chunks import ones
 from agent.logic.distribution.request_window import RequestWindow
+from agent.wire.limits import CHUNK_BYTES
 
 RECENT_S: Final = 3.0
 """The time constant of a source's recent rate. It spans the pauses between the reports of a peer."""
+
+SAVING_SHARE_MAX: Final = 0.75
+"""Coding that leaves more of the bytes is not worth doing without a source."""
+
+CODED_CHUNKS: Final = 32
+"""The share is an average over about so many chunks, since tensors differ."""
 
 
 @dataclass(slots=True, eq=False)
@@ -63,6 +70,10 @@ class Source:
     """When bytes of a chunk last came from it."""
     recent_chunks: float = 0.0
     """Those that had come until then, each with a weight that decays."""
+    coded_share: float = 1.0
+    """The bytes that it has lately sent for each byte of its chunks."""
+    is_wasteful: bool = False
+    """It has the whole blob but cannot code it, and another such source saves much by coding."""
     next_chunk: int = -1
     """The chunk after the last run."""
     left_to_others: int = 0
@@ -84,9 +95,24 @@ class Source:
         return self.is_known and not self.is_seed
 
     @property
-    def is_distant(self) -> bool:
-        """Whether its chunks cross between regions, or take a relay or a long link that could be avoided."""
+    def is_reserve(self) -> bool:
+        """Whether it is used only while the other sources fail or are far slower."""
+        return self.role == "reserve" or self.is_wasteful
+
+    @property
+    def is_far(self) -> bool:
+        """Whether it is in another region, or costs as much to reach."""
         return self.role in {"far", "far spared", "reserve"}
+
+    @property
+    def is_saving(self) -> bool:
+        """Whether its chunks come as much smaller differences, or well compressed."""
+        return self.coded_share < SAVING_SHARE_MAX
+
+    @property
+    def is_costly(self) -> bool:
+        """Whether other sources come first."""
+        return self.is_far or self.is_wasteful
 
     @property
     def is_spared(self) -> bool:
@@ -96,6 +122,11 @@ class Source:
     def heard(self, chunks: int, now: float) -> None:
         """Note that bytes have come from it, which complete so many chunks."""
         self.recent_chunks, self.heard_at = RECENT_S * self.recent_chunks_per_s(now) + chunks, now
+
+    def note_coding(self, chunks: int, wire_bytes: int) -> None:
+        """Note what chunks took on the wire, before they are counted in ``sent``."""
+        weight = chunks / (min(self.sent, CODED_CHUNKS) + chunks)
+        self.coded_share += weight * (wire_bytes / (chunks * CHUNK_BYTES) - self.coded_share)
 
     def recent_chunks_per_s(self, now: float) -> float:
         """Return what it has delivered lately, including the times when it had nothing to give."""

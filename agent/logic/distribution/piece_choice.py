@@ -8,7 +8,8 @@
 - A source in another region is asked only for pieces that no near source has, and within this site's part among its
   partners. That ends if the near sources are much slower.
 - A source in reserve is asked for nothing while another seed works, unless the other sources are much slower. Without
-  such a seed, it counts as one in another region.
+  such a seed, it counts as one in another region. A holder that cannot code chunks is in reserve too while a holder
+  that is no further away sends them much smaller.
 - A spared seed is asked for nothing while the other sources together are as fast as it was.
 - A site that is done with its part takes over the pieces that the others have left for too long.
 - A source that pays for its traffic is asked only for pieces that no other working source has.
@@ -80,8 +81,16 @@ class PieceChoice:
         self._summed: _Holdings | None = None
 
     def sources_changed(self) -> None:
-        """Note that a source was added, has reported its chunks, or has begun or ceased to work."""
+        """Note that a source was added, has reported its chunks, or has begun or ceased to work or to save bytes."""
         self._summed = None
+        saving = [
+            source
+            for source in self._sources
+            if source.is_saving and source.is_whole and not (source.is_metered or source.dropped or source.is_reserve)
+        ]
+        for source in self._sources:
+            is_raw = source.is_whole and not source.window.streams
+            source.is_wasteful = is_raw and any(source.is_far or not other.is_far for other in saving)
 
     def reported(self, source: Source, now: float) -> None:
         """Note that a source has reported its chunks, and judge its speed."""
@@ -95,16 +104,16 @@ class PieceChoice:
 
     def is_rationed(self, source: Source) -> bool:
         """Whether what the source may be asked for depends on other sources."""
-        return source.is_metered or source.part is not None or source.is_distant or source.is_spared
+        return source.is_metered or source.part is not None or source.is_costly or source.is_spared
 
     def is_held_back(self, source: Source, now: float) -> bool:
         """Whether a source is spared or in reserve, and the others do well enough."""
         if source.is_spared:
             return _is_measured(source) and self._rate_without(source, now) >= source.window.chunks_per_s
-        return source.role == "reserve" and self._has_working_seed(now) and not self._is_needed_for_speed(source, now)
+        return source.is_reserve and self._has_working_seed(now) and not self._is_needed_for_speed(source, now)
 
     def _rate_without(self, source: Source, now: float) -> float:
-        others = (other for other in self._sources if other is not source and other.role != "reserve")
+        others = (other for other in self._sources if other is not source and not other.is_reserve)
         weight = -expm1((self._began_at - now) / RECENT_S)  # the time before the fetch must not count
         return sum(other.recent_chunks_per_s(now) for other in others) / weight if weight else 0.0
 
@@ -113,7 +122,7 @@ class PieceChoice:
         return any(
             (source.is_whole or not source.is_known) and source.silent_s(now) < SILENT_S
             for source in self._sources
-            if not (source.role == "reserve" or source.is_metered or source.dropped or source.failures)
+            if not (source.is_reserve or source.is_metered or source.dropped or source.failures)
         )
 
     def _is_needed_for_speed(self, reserve: Source, now: float) -> bool:
@@ -127,7 +136,7 @@ class PieceChoice:
         round_trip_s = reserve.window.round_trip_s
         if reserve.is_seed:
             return reserve.sent + reserve.in_flight < MEASURING_CHUNKS and needed * round_trip_s < MEASURING_CHUNKS / 2
-        if not reserve.sent and any(other.in_flight for other in self._sources if other.role == "reserve"):
+        if not reserve.sent and any(other.in_flight for other in self._sources if other.is_reserve):
             return False  # one at a time
         return needed * round_trip_s < 1 and self._outruns(reserve, SLOWER_MAX, now)
 
@@ -138,7 +147,7 @@ class PieceChoice:
         """
         if self.is_held_back(source, now):
             return 0
-        if source.role == "reserve" and self._has_working_seed(now):
+        if source.is_reserve and self._has_working_seed(now):
             return wanted  # it is needed for its speed
         return self._share_of(source, wanted, now, report_s)
 
@@ -151,12 +160,12 @@ class PieceChoice:
                     return wanted & source.part or wanted
                 source.look_at = min(source.look_at, self._peers_due_at)
             return self._own_or_overdue(source, wanted & unseen, source.part, now, report_s)
-        if not source.is_distant:
+        if not source.is_costly:
             is_spared = source.part is not None and not unseen and not self._outruns(source, SEED_FASTER_MIN, now)
             return 0 if is_spared and any(other.in_flight for other in self._sources if other.is_peer) else wanted
         if self._outruns(source, SLOWER_MAX, now):
             return wanted
-        if source.role != "reserve" and (holdings.has_own_near_seed or (holdings.has_near_seed and not unseen)):
+        if not source.is_reserve and (holdings.has_own_near_seed or (holdings.has_near_seed and not unseen)):
             return 0
         return self._own_or_overdue(source, wanted & ~holdings.at_near_peers, holdings.regional_part, now, report_s)
 
@@ -193,7 +202,7 @@ class PieceChoice:
             for other in self._sources
             if other.in_flight
             and other is not source
-            and (other.role != "reserve" if source.role == "reserve" else not other.is_distant)
+            and (not other.is_reserve if source.is_reserve else not other.is_costly)
         ]
         if not sending:
             return False
@@ -212,17 +221,17 @@ class PieceChoice:
             for source in self._sources
             if not (source.is_metered or source.dropped or source.failures >= METERED_AFTER_FAILURES)
         ]
-        peers = [source for source in working if source.is_peer and source.role != "reserve" and not source.is_slow]
+        peers = [source for source in working if source.is_peer and not source.is_reserve and not source.is_slow]
         found = _Holdings(_count_holders([peer.pieces for peer in peers]))
         has_begun = self._missing_at_first - self._missing.count >= PARTNER_LAG_CHUNKS
         partners = []
         for source in working:
             found.anywhere |= source.pieces
-            if source.role == "reserve":
+            if source.is_reserve:
                 continue
             found.has_peers |= not source.is_seed
             found.has_peer_with_chunks |= source.is_peer and not source.is_empty
-            if source.is_distant or source.is_slow:
+            if source.is_costly or source.is_slow:
                 continue
             if source.is_seed:
                 found.has_near_seed = True

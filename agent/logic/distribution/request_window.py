@@ -29,7 +29,7 @@ class RequestWindow:
 
     def __init__(self, *, streams: bool, round_trip_s: float | None) -> None:
         """``round_trip_s`` counts until one is measured on the path that the chunks take, which may have a relay."""
-        self._streams = streams
+        self.streams = streams
         self._size = 1.0
         self._is_measured = False
         self.round_trip_s = round_trip_s or 0.0
@@ -48,7 +48,7 @@ class RequestWindow:
     @property
     def run_chunks(self) -> int:
         """The most chunks in one request."""
-        return max(1, min(self.size // RUNS_PER_WINDOW, RUN_CHUNKS_MAX)) if self._streams else 1
+        return max(1, min(self.size // RUNS_PER_WINDOW, RUN_CHUNKS_MAX)) if self.streams else 1
 
     def answered(self, after_s: float) -> None:
         """Note the time that any answer took. The shortest is the round trip."""
@@ -72,10 +72,10 @@ class RequestWindow:
         weight = 1.0 if self.delay_s is None else min(1.0, count / (self._size + 2))
         self.delay_s = weight * delay_s + (1 - weight) * (self.delay_s or 0.0)
         self.chunks_per_s += weight * (ahead / delay_s - self.chunks_per_s)
-        target_s = 2 * self.round_trip_s + (queue_s if self._streams else SINGLE_QUEUE_S)
+        target_s = 2 * self.round_trip_s + (queue_s if self.streams else SINGLE_QUEUE_S)
         change = min(target_s / delay_s + 1 / self._size - 1, GROWTH_MAX)
         if change < 0 or 2 * in_flight >= self.size:  # a window that is not used proves nothing
-            most = CHUNKS_IN_FLIGHT_MAX if self._streams else SINGLE_REQUESTS_MAX
+            most = CHUNKS_IN_FLIGHT_MAX if self.streams else SINGLE_REQUESTS_MAX
             self._size = max(1.0, min(self._size + count * change, most))
 
     def open_to(self, size: int) -> None:

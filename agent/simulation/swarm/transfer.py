@@ -56,6 +56,7 @@ class Surroundings:
     """Of each blob."""
     message_chunks: int = 1
     """Chunks of a run that travel and are reported together; more than 1 saves time with huge blobs."""
+    coded_share: float = 1.0
 
 
 @dataclass(slots=True)
@@ -234,10 +235,14 @@ class Transfer:
         for first in range(request.first, end, self._world.message_chunks):
             count = min(self._world.message_chunks, end - first)
             if read_bits(source.maps.get(self._digest, b""), first, count) == ones(count):
-                source.link.send(stream.connection, count * CHUNK_BYTES, partial(self._got, name, stream, first, count))
+                got = partial(self._got, name, stream, first, count)
+                source.link.send(stream.connection, self._wire_bytes(name, count), got)
             else:
                 missing = partial(self._got, name, stream, first, count, is_missing=True)
                 source.link.send(stream.connection, REPORT_HEADER_BYTES, missing)
+
+    def _wire_bytes(self, name: str, count: int) -> int:
+        return round(count * CHUNK_BYTES * (self._world.coded_share if self._added[name].streams else 1.0))
 
     def _got(self, name: str, stream: _Stream, first: int, count: int, *, is_missing: bool = False) -> None:
         source = self._source(name)
@@ -249,7 +254,7 @@ class Transfer:
             self._step(events.ChunksFailed(name, first, count, "missing" if is_missing else "bad"))
         else:
             write_bits(self._host.maps[self._digest], first, ones(count), value=True)
-            self._step(events.ChunksArrived(name, first, count))
+            self._step(events.ChunksArrived(name, first, count, self._wire_bytes(name, count)))
 
     def _tell_flow(self) -> None:
         """Each second, report the streams on which bytes flow, and fail those that have been silent for too long."""

@@ -68,6 +68,8 @@ class Plan:
     metered: frozenset[int] = frozenset()
     hidden: frozenset[int] = frozenset()
     not_streaming: frozenset[int] = frozenset()
+    coded_share: float = 1.0
+    """The share of a chunk's bytes that a stream carries."""
     liars: frozenset[int] = frozenset()
     message_chunks: int = 1
 
@@ -183,7 +185,7 @@ class SwarmWorld:
         files = FileSet(b"model", plan.files, plan.files * plan.chunks * CHUNK_BYTES)
         self.leads = replace(LocationHints((), [origin], fetchers=self._ids[1:]), file_set=files)
         self.surroundings = Surroundings(
-            self.time, self.rng, self.hosts, self.round_trip_s, plan.chunks, plan.message_chunks
+            self.time, self.rng, self.hosts, self.round_trip_s, plan.chunks, plan.message_chunks, plan.coded_share
         )
 
     def _host(self, number: int, site: SiteId) -> Host:
