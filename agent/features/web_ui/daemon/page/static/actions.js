@@ -1,6 +1,6 @@
 // The dialog of an action: it says the consequence, asks for what it needs, and shows warnings, progress and the outcome.
 
-import { element, explanation, setText } from "./elements.js";
+import { element, explanation, setText, showDialog } from "./elements.js";
 
 const OUTPUT_CHARS_MAX = 100_000;
 const COPIED_MS = 3_000;
@@ -45,6 +45,22 @@ export const fieldGrid = (fields) => element("div", { class: "field-grid" }, fie
 
 /** The same for fields that few people need, folded away unless `isOpen`. */
 export const moreFields = (title, fields, isOpen) => element("details", { open: isOpen }, element("summary", {}, title), fieldGrid(fields));
+
+/**
+ * A command's error in the words of the form: `{text, control}`, with the fields' titles in place of their options.
+ * `control` is the first field that it names, if any.
+ */
+function errorOfForm(error, inputs) {
+  const named = [];
+  const mend = error.mend?.includes("--help") ? "" : error.mend;
+  const text = explanation({ message: error.message, why: error.why, mend }).replace(/(?:argument )?(?<![\w-])--([a-z][a-z-]*)/g, (option, name) => {
+    const control = [...inputs.elements].find((one) => one.name.replaceAll("_", "-") === name);
+    if (!control) return option;
+    named.push(control);
+    return `“${[...control.labels[0].childNodes].find((one) => one instanceof Text).data}”`;
+  });
+  return { text, control: named[0] };
+}
 
 /**
  * Opens the dialog. `run(values, progress)` does the work, and may return text or elements to show at its end. `progress`
@@ -95,6 +111,7 @@ export function openAction({ title, consequence, more, answer, isDangerous, fiel
   async function begin() {
     const values = readValues();
     for (const one of [output, problem]) setText(one, "");
+    for (const one of inputs.elements) one.ariaInvalid = null;
     enter("running");
     try {
       const result = await run(values, { print, note: print, warn, signal: closing.signal });
@@ -103,13 +120,19 @@ export function openAction({ title, consequence, more, answer, isDangerous, fiel
       status.querySelector(".copyable button")?.focus(); // a second Enter must not close what is shown only once
     } catch (error) {
       enter("failed");
-      setText(problem, explanation(error));
+      const { text, control } = errorOfForm(error, inputs);
+      setText(problem, text);
+      if (control) {
+        control.ariaInvalid = "true";
+        control.closest("details")?.setAttribute("open", "");
+        control.focus();
+      }
+      problem.scrollIntoView({ block: "nearest" });
     }
   }
 
   form.addEventListener("submit", (event) => (event.preventDefault(), dialog.dataset.state === "warned" ? goOn() : begin()));
   enter(run ? "form" : "done");
-  document.body.append(dialog);
-  dialog.showModal();
+  showDialog(dialog);
   if (equals && !fields.length) close.focus(); // the first control would be the one that copies the command
 }

@@ -37,7 +37,9 @@ export function setChildren(target, children) {
   const before = [...target.childNodes];
   const wanted = children.map((one, index) => (before[index]?.isEqualNode(one) ? before[index] : one));
   const kept = new Set(wanted);
-  for (const one of before) if (!kept.has(one)) one.remove();
+  const gone = before.filter((one) => !kept.has(one));
+  if (gone.some((one) => one.contains(document.activeElement))) target.closest("[tabindex]")?.focus({ preventScroll: true });
+  for (const one of gone) one.remove();
   wanted.forEach((one, index) => target.childNodes[index] === one || target.insertBefore(one, target.childNodes[index] ?? null));
 }
 
@@ -46,6 +48,23 @@ export const setFacts = (list, facts) => setChildren(list, facts.flatMap(([name,
 
 /** A failure in words: what happened, why, and how to mend it. Empty if there is none. */
 export const explanation = (error) => [error?.message, error?.why, error?.mend].filter(Boolean).join(". ");
+
+/**
+ * Opens a modal dialog. When it closes, the browser gives the focus back to what opened it. If the dialog's action has
+ * removed or disabled that, the focus goes to the table that it was in, or else to the view's heading.
+ */
+export function showDialog(dialog) {
+  const region = document.activeElement.closest("[role=region]");
+  dialog.addEventListener("close", () => {
+    if (document.activeElement !== document.body && !dialog.contains(document.activeElement)) return;
+    /** @type {HTMLElement} */
+    const place = region?.isConnected ? /** @type {HTMLElement} */ (region) : (document.querySelector("main .item") ?? document.querySelector("main"));
+    if (!place.hasAttribute("tabindex")) place.tabIndex = -1;
+    place.focus({ preventScroll: true });
+  });
+  document.body.append(dialog);
+  dialog.showModal();
+}
 
 /** A group of buttons of which one is chosen, such as Map, Latency, Table. A title may be a list of parts. */
 export function choice(label, options, chosen, choose) {
@@ -203,7 +222,10 @@ const local = (seconds, parts) => (isNumber(seconds) ? new Date(seconds * 1000).
 /** Unix seconds as local time. */
 export const instant = (seconds) => local(seconds, { ...DAY, ...TIME });
 
-/** The same without the day and the seconds. */
+/** For figures that were just read, and that do not follow changes by themselves. */
+export const asOfNow = () => `As of ${instant(Date.now() / 1000)}.`;
+
+/** An instant without the day and the seconds. */
 export const clock = (seconds) => local(seconds, { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
 
 /** Unix seconds as a date. */

@@ -29,12 +29,13 @@
 
 import { forgetKey, fromBase64, keyId, publicKey, readKey, signBytes } from "./admin_key.js";
 import { SiteError, connect, request, requestLines, streamLines } from "./connection.js";
-import { clock, element, explanation, setAttribute, setText } from "./elements.js";
+import { clock, element, explanation, setAttribute, setText, showDialog } from "./elements.js";
 import { fillMenu, markCurrent, markUnused } from "./menu.js";
 
 const ROLES = { admin: "", reviewer: "reviewer ", viewer: "read-only ", labeller: "labeller " };
-const NO_EVENTS = { close() {}, follow() {}, refreshAll() {} }; // for labellers, who may not learn what changes in the cluster
+const NO_EVENTS = { close() {}, follow() {}, refreshAll() {}, resume() {} }; // for labellers, who may not learn what changes in the cluster
 const FORMER_NAMES = new Map([["limits", "applications"]]); // of views, for bookmarks
+const LINK = /^#link=([0-9a-f]+)(\/.*)?$/; // a sign-in link, and the place that it opens
 const MESSAGE_MS = 8_000;
 const RETRY_MS = 3_000;
 
@@ -47,18 +48,36 @@ const state = document.getElementById("connection");
 let session = null;
 let connection = null;
 let views = [];
+let endedDialog = null; // open while the session has ended
 let view = { name: null, end: null, onItem: null };
 
 // --- sign-in -----------------------------------------------------------------------------------
+/** Signs in with the link in the address, if there is one. A link that names no place leads to the hash `otherwise`. */
+async function useLink(otherwise = "") {
+  const [, link, place] = LINK.exec(location.hash) ?? [];
+  if (!link) return;
+  history.replaceState(null, "", location.pathname + (place ? `#${place}` : otherwise)); // neither history nor a bookmark keeps it
+  await request("POST", "/session", { link });
+}
+
+/** A link that is opened in this tab changes only the hash, so the browser does not load the page again. */
+async function useLinkInOpenPage(formerHash) {
+  if (!connection) return begin();
+  try {
+    await useLink(formerHash);
+    await resumeSession();
+  } catch (error) {
+    if (endedDialog) setText(endedDialog.querySelector(".problem"), explanation(error));
+    else tell(explanation(error), "bad");
+  }
+  return location.hash === formerHash ? undefined : navigate();
+}
+
 async function begin() {
-  const [, link, place] = /^#link=([0-9a-f]+)(\/.*)?$/.exec(location.hash) ?? [];
-  if (link) {
-    history.replaceState(null, "", location.pathname + (place ? `#${place}` : "")); // neither history nor a bookmark keeps it
-    try {
-      await request("POST", "/session", { link });
-    } catch (error) {
-      return askForKey(error);
-    }
+  try {
+    await useLink();
+  } catch (error) {
+    return askForKey(error);
   }
   try {
     session = await request("GET", "/session");
@@ -148,23 +167,27 @@ function leave() {
 
 /** A session ends while somebody works: the view and what was entered there stay behind the dialog. */
 function signInAgain() {
+  state.replaceChildren(); // the site has responded
   if (document.getElementById("key")) return;
-  const done = async () => {
-    const now = await request("GET", "/session");
-    if (!now.signed_in) return;
-    if (now.role !== session.role || now.person !== session.person) {
-      location.reload(); // the views were made for the other role
-      return;
-    }
-    showSession((session = now)); // another site may have taken over
-    clearInterval(looking);
-    dialog.close("done");
-    connection.resume();
-  };
-  const content = [element("h2", {}, "Your session has ended"), ...signInForm(null, done)];
-  const dialog = openDialog(content, [["Leave", () => (clearInterval(looking), askForKey())]]);
+  const content = [element("h2", {}, "Your session has ended"), ...signInForm(null, resumeSession)];
+  endedDialog = openDialog(content, [["Leave", () => askForKey()]]);
   // `atoll ui` signs the whole browser in, in another tab.
-  const looking = setInterval(() => done().catch(() => null), RETRY_MS);
+  const looking = setInterval(() => resumeSession().catch(() => null), RETRY_MS);
+  endedDialog.addEventListener("close", () => (clearInterval(looking), (endedDialog = null)));
+}
+
+/** Goes on with the view that is open, if somebody is signed in again. */
+async function resumeSession() {
+  const now = await request("GET", "/session");
+  if (!now.signed_in || !connection) return;
+  if (now.role !== session.role || now.person !== session.person) {
+    location.reload(); // the views were made for the other role
+    return;
+  }
+  showSession((session = { ...now, page: session.page })); // another site may have taken over
+  endedDialog?.close("done");
+  connection.resume();
+  checkPage();
 }
 
 /** Below the view, where it moves nothing. */
@@ -313,7 +336,7 @@ function siteFor(mine, root) {
   return { site, stop: () => ends.forEach((one) => one()) };
 }
 
-window.addEventListener("hashchange", navigate);
+window.addEventListener("hashchange", ({ oldURL }) => (LINK.test(location.hash) ? useLinkInOpenPage(new URL(oldURL).hash) : navigate()));
 document.querySelector(".skip").addEventListener("click", (event) => {
   event.preventDefault();
   main.focus();
@@ -489,8 +512,7 @@ function openDialog(content, answers) {
   const heading = dialog.querySelector("h2");
   heading.id = `dialog-${document.querySelectorAll("dialog").length}`; // a window may ask for a key in another one
   dialog.setAttribute("aria-labelledby", heading.id);
-  document.body.append(dialog);
-  dialog.showModal();
+  showDialog(dialog);
   return dialog;
 }
 

@@ -1,6 +1,6 @@
 // A window that follows the log of a site.
 
-import { element, explanation, instant, setText } from "./elements.js";
+import { element, explanation, instant, setText, showDialog } from "./elements.js";
 
 const LINES_MAX = 1_000;
 const FIRST_LINES = 200;
@@ -37,8 +37,7 @@ export async function openLog(site, name) {
     }
   }
 
-  document.body.append(dialog);
-  dialog.showModal();
+  showDialog(dialog);
   while (dialog.open) {
     if (follow.checked && !document.hidden) await read();
     await new Promise((resolve) => setTimeout(resolve, FOLLOW_MS));
