@@ -64,6 +64,13 @@ def announced_host(
     return choose(usable_addresses(interfaces, denied), default_route_interface(proc, denied))
 
 
+def find_own_address(*, is_ipv6: bool) -> str:
+    """Return the address at which other machines most likely reach this one; loopback if it has none."""
+    own = announced_host("auto")
+    fitting = (host for host in (own.host, *own.others) if (":" in host) == is_ipv6)
+    return next(fitting, "::1" if is_ipv6 else LOOPBACK)
+
+
 def choose(addresses: Mapping[str, tuple[str, ...]], default_interface: str | None) -> AnnouncedAddress:
     """The address to announce, of the ``addresses`` by interface."""
     first = [name for name in addresses if name == default_interface]

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 
 from agent.cli.models.gateway_request import Endpoint, endpoint_of
 from agent.cli.serve.local_site import LocalSite
-from agent.cli.serve.site_settings import LOOPBACK, read_config
+from agent.cli.serve.site_settings import read_config
 from agent.cli.shared.text_files import read_line
-from agent.config.address_detection import announced_host
+from agent.config.address_detection import find_own_address
 from agent.config.sections.network import ListenSection
 from agent.drivers.network.http_proxy import authority
 from agent.drivers.system.file_locks import FileLock
@@ -57,7 +57,7 @@ def open_access(site: LocalSite) -> Access:
             token, replaces_token = _keep_token(site)
     address = status.http
     if listen.http_host in (_ALL_IPV4, _ALL_IPV6):
-        address = authority(_own_address(is_ipv6=listen.http_host == _ALL_IPV6), given["http_port"])
+        address = authority(find_own_address(is_ipv6=listen.http_host == _ALL_IPV6), given["http_port"])
     endpoint = endpoint_of(argparse.Namespace(config=site.folder.config, socket=None, url=None))
     url = f"{'https' if status.http_certificate else 'http'}://{address}"
     return Access(endpoint, url, token, replaces_token, listen.is_local)
@@ -66,13 +66,6 @@ def open_access(site: LocalSite) -> Access:
 def page_link(site: LocalSite) -> str:
     """Return a new link to the web UI, which works once."""
     return PageLink.read(site.admin.post("/1/page")).url
-
-
-def _own_address(*, is_ipv6: bool) -> str:
-    """Return the address at which other machines most likely reach this one."""
-    own = announced_host("auto")
-    fitting = (host for host in (own.host, *own.others) if (":" in host) == is_ipv6)
-    return next(fitting, "::1" if is_ipv6 else LOOPBACK)
 
 
 def _keep_token(site: LocalSite) -> tuple[str, bool]:

@@ -225,11 +225,13 @@ async def test_an_admin_adds_sites_in_the_browser(sites, machines, tmp_path):
             await browser.until("document.querySelector('main').innerText.includes('write ES')")
             await browser.run("document.getElementById('site-jurisdiction').select()")
             await browser.press("ES", "Enter")
-            command = await browser.until("document.querySelector('.token').innerText")
+            command = await browser.until("document.querySelectorAll('.token')[1].innerText")
+            in_terminal = await browser.run("document.querySelector('.token').innerText")
+            assert in_terminal == command.replace("sudo atoll join", "atoll serve --join")
             assert [error for error in browser.errors if not error.startswith("Failed to load")] == []
         finally:
             await browser.close()
-    assert machines[2].json(*command.split()[1:])["jurisdiction"] == "ES"
+    assert machines[2].json(*command.split()[2:])["jurisdiction"] == "ES"
     assert waiting(berlin, "--all")[ids[1]]["is_rejected"]
 
 

@@ -20,6 +20,7 @@ import aiohttp
 import orjson
 from aiohttp import web
 
+from agent.config.address_detection import find_own_address
 from agent.config.field_validators import is_loopback
 from agent.config.sections.network import ListenSection
 from agent.daemon.api.json_bodies import answer, read_object
@@ -53,7 +54,8 @@ def find_client_url(listen: ListenSection, browser_host: str) -> tuple[str, bool
     if listen.http_names and not is_loopback(host):  # a certificate is for a name
         host = listen.http_names[0]
     elif host in _WILDCARDS:
-        host = browser_host.strip("[]") or "127.0.0.1"
+        seen = browser_host.strip("[]")
+        host = seen if seen and not is_loopback(seen) else find_own_address(is_ipv6=host == "::")
     scheme = "https" if listen.http_certificate else "http"
     return f"{scheme}://{host_port(host, listen.http_port)}", is_loopback(host)
 

@@ -1,6 +1,6 @@
 // Add a site: accept a machine that waits, or create a join token. Both are questions to the issuers, which only admins may ask.
 
-import { TIERS } from "./actions.js";
+import { TIERS, copyable } from "./actions.js";
 import { keyId } from "./admin_key.js";
 import { badge, day, duration, element, explanation, nextStep, setText, table } from "./elements.js";
 
@@ -186,12 +186,12 @@ function tokenForm(site, issuers) {
       const why = "A machine that joins with this token replaces that site permanently.";
       if (members.some((one) => one.name === wanted.name) && !(await site.confirm(`There is a site ${wanted.name} already`, "Create the token", why))) return;
       const { token, warning } = await tokenFor({ ...wanted, ttl_s: Number(lifetime.value) });
-      const command = element("pre", { class: "token", tabindex: "0" }, `atoll join ${token}`);
-      const copy = () => site.attempt(async () => (await navigator.clipboard.writeText(command.textContent), site.tell("Copied.")));
       result.append(
-        element("p", {}, `Install Atoll on the machine that will be ${wanted.name}, and run this there. It works once, and is shown only now.`),
-        command,
-        element("div", {}, element("button", { type: "button", onclick: copy }, "Copy")),
+        element("p", {}, `Install Atoll on the machine that will be ${wanted.name}, and run one of these there. The token works once, and is shown only now.`),
+        element("p", { class: "hint" }, "In a terminal, without root. It joins, and serves until Ctrl-C:"),
+        copyable(`atoll serve --join ${token}`, "Copy the command for a terminal"),
+        element("p", { class: "hint" }, "For a service of the Debian package:"),
+        copyable(`sudo atoll join ${token}`, "Copy the command for a service"),
       );
       setText(problem, warning);
     } catch (error) {
