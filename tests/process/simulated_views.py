@@ -107,12 +107,13 @@ class SimulatedViews:
         figures = {
             f"{version['name']}:7": {
                 "requests": 9000 - 8 * n + 300 * self.minute,
+                "per_s": (9000 - 8 * n) / 300 + self.minute,
                 "errors": n % 7,
                 "p99_ms": 20.0 + n % 30,
             }
             for n, version in enumerate(self._versions)
         }
-        return {"window_s": SAMPLE_S * SAMPLES, "silent": [], "models": figures}
+        return {"silent": [], "models": figures}
 
     async def model(self, name: str, _find: str) -> dict[str, Any]:
         version = next(known for known in self._versions if known["name"] == name)
@@ -156,7 +157,6 @@ class SimulatedViews:
             "here": {"stage": "passed", "reason": "", "waiting": ""},
         }
         return {
-            "window_s": SAMPLE_S * SAMPLES,
             "sample_s": SAMPLE_S,
             "placement": None,
             "rollout": rollout if self.has_rollouts else None,
@@ -176,6 +176,7 @@ class SimulatedViews:
         asked = [made.randrange(50) for _ in range(SAMPLES)]
         return {
             "requests": sum(asked),
+            "per_s": sum(asked[-6:]) / 60,
             "errors": asked[0] // 9,
             "p99_ms": 25.0,
             "requests_by_sample": asked,

@@ -6,6 +6,7 @@ failures, and nothing about their content.
 
 import asyncio
 from collections.abc import Collection, Mapping
+from math import inf
 from typing import Any
 
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
@@ -35,8 +36,11 @@ KEPT_MAX = 16
 class ClusterModelRequests:
     """The figures of all sites, as old as one sample at most."""
 
-    def __init__(self, site: Site, questions: SiteQuestions, recent: RecentModelRequests) -> None:
-        """``recent``: this site's own."""
+    def __init__(
+        self, site: Site, questions: SiteQuestions, recent: RecentModelRequests, started_at: float = -inf
+    ) -> None:
+        """``recent``: this site's own. ``started_at``: when this site started, in monotonic seconds."""
+        self._started_at = started_at
         self._site, self._questions, self._recent = site, questions, recent
         self._kept: dict[str, tuple[float, asyncio.Task[FleetAnswers[dict[str, RequestMetrics]]]]] = {}
 
@@ -50,6 +54,7 @@ class ClusterModelRequests:
         reply = ModelRequests(models={})
         for key in used:
             figures = _figures(self._recent.total(key, now))
+            figures.per_s = round(self._recent.rate(key, now, now - self._started_at), 4)
             if name is not None:
                 _add_series(figures, self._recent.series(key, now))
             reply.models[":".join(versions[key])] = figures
@@ -100,7 +105,8 @@ def checked(reply: object) -> dict[str, RequestMetrics]:
         sums = {key: figures.get(key) for key in _SUMS}
         series = {key: figures[key] for key in _SERIES if key in figures}
         if all(map(_is_number, sums.values())) and all(map(_is_series, series.values())):
-            found[model] = RequestMetrics.read(sums | series)
+            rate = {"per_s": figures["per_s"]} if _is_number(figures.get("per_s")) else {}
+            found[model] = RequestMetrics.read(sums | series | rate)
     return found
 
 

@@ -10,6 +10,8 @@ SAMPLE_S = 10
 """The interval at which the gateway reports."""
 SAMPLES = 30
 """Five minutes: long enough for a trend, short enough for what is wrong now."""
+RATE_SAMPLES = 6
+"""A rate is that of the last minute, as in the web UI's overview."""
 MODELS_MAX = 256
 """Most models with samples, the most recently used; together at most 4 MB."""
 
@@ -57,6 +59,11 @@ class RecentModelRequests:
         found = {sample.at: sample.counts for sample in self._recent(key, now)}
         last = int(now / SAMPLE_S)
         return [found.get(at, NO_COUNTS) for at in range(last - SAMPLES + 1, last + 1)]
+
+    def rate(self, key: bytes, now: float, age_s: float) -> float:
+        """Requests a second in the last minute, or in the ``age_s`` for which the site has run if that is shorter."""
+        requests = sum(counts.requests for counts in self.series(key, now)[-RATE_SAMPLES:])
+        return requests / min(max(age_s, SAMPLE_S), SAMPLE_S * RATE_SAMPLES)
 
     def used(self, now: float) -> list[bytes]:
         """The models that were asked in this time, the last one first."""

@@ -124,6 +124,8 @@ class RequestMetrics(JsonObject):
     requests: int
     errors: int
     p99_ms: float
+    per_s: float | None = None
+    """In the last minute, or since the site has started. Not sent up to 0.5."""
     requests_by_sample: Sequence[int] = ()
     p99_ms_by_sample: Sequence[float | None] = ()
 

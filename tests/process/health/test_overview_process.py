@@ -59,12 +59,19 @@ async def test_each_request_counts_once_wherever_it_runs(sites, browser, tmp_pat
                 async with http.post(f"http://{site.http}/v2/models/double/ask", json=body) as response:
                     assert response.status == (200 if number % 10 else 400)
     await shows(browser, "120 requests")
-    await shows(browser, "0 failed (5xx), 12 rejected (4xx)")
-    assert await texts(browser, "[data-figure=errors] .figure, [data-activity=models] td:last-child") == ["10 %"] * 2
+    await shows(browser, "0 failed (5xx); not errors: 12 rejected (4xx)")
+    assert await texts(browser, "[data-figure=errors] .figure, td[data-title=Errors]") == ["0 %"] * 2
+    assert await texts(browser, "td[data-title=Rejected]") == ["10 %"]
     await check_layout(browser, tmp_path / "overview.png")
     await browser.show(375, 800, is_dark=True)
     await check_layout(browser, tmp_path / "phone.png")
     await browser.show(1280, 900)
+
+    await browser.click("nav a[href='#/models']")
+    await browser.until("Number(document.querySelector('.models-table td').innerText) >= 108 / 60")
+    assert (await texts(browser, ".models-table td"))[1] == "0 %"
+    await check_layout(browser, tmp_path / "models.png")
+    await browser.click(".brand")
 
 
 async def test_a_model_counts_once_for_each_site_that_gets_it(sites, browser, tmp_path):

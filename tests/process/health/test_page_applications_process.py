@@ -87,27 +87,57 @@ async def test_a_new_user_creates_an_application_with_a_quota_with_the_keyboard(
     await browser.press("Escape")
     await browser.until(f"!{DIALOG}")
     assert token not in await browser.run("document.body.innerHTML")
+    assert await browser.run("document.activeElement.matches('.item')"), "the button that opened it is gone"
+    await shows(browser, "0 of 3")
 
     assert await run_copied(python, "Python", tmp_path, ATOLL_TOKEN=token) == "[[2.0,4.0]]\n"
     statuses = [(await run_copied(curl, "curl", tmp_path))[-3:] for _ in range(3)]
     assert statuses == ["200", "200", "429"]
     assert served.ask() == "[[2.0,4.0]]", "without a token"
+    await shows(browser, "3 of 3, used up")
+    await browser.until("!document.querySelector('.tiles').textContent.includes('requests0')")  # without Refresh
+    await shows(browser, "As of ")
     await tab_to(browser, "[data-action=Refresh]")
     await asyncio.sleep(FRESH_S)  # until then, the site repeats its last answer
     await browser.press("Enter")
-    await shows(browser, "3 of 3, used up")
     await browser.until("document.querySelector('.tiles')?.textContent.includes('requests3Over a limit1')")
     await check_both_widths(browser, "applications-one")
     await browser.run("location.hash = '#/limits'")  # a bookmark of release 0.5
     await browser.until("document.querySelector('td .meter')?.innerText.includes('3 of 3')")
     await check_both_widths(browser, "applications-all")
+    await browser.click(".brand")
+    await shows(browser, "has used up its quota of 3 requests per day")
+    assert await texts(browser, ".problems a, [data-figure=errors] .figure") == ["Application shop", "0 %"]
+    await check_both_widths(browser, "applications-attention")
+
+
+async def test_a_new_link_signs_in_the_open_tab(browser, served) -> None:
+    await browser.run(f"location.hash = '{SHOP}'; window.isSamePage = true")
+    await browser.run("fetch('session', {method: 'DELETE'}).then(() => 0)")
+    await shows(browser, "Your session has ended")
+    await browser.run("location.hash = '#link=00'")
+    await browser.until("document.querySelector('dialog .problem').innerText")
+    await browser.go(json.loads(served.user.atoll("ui", "--json").stdout)["url"])
+    await browser.until("!document.querySelector('dialog')")
+    assert await browser.run("[location.hash, window.isSamePage]") == [SHOP, True]
+    assert await texts(browser, "#connection") == [""]
+
+    await browser.click("#sign-out")
+    await shows(browser, "Sign in to Atoll")
+    await browser.go(json.loads(served.user.atoll("ui", "--json").stdout)["url"] + "/applications/shop")
+    await shows(browser, "3 of 3, used up")
+    browser.errors.clear()  # of the requests that were refused meanwhile
 
 
 async def test_its_limits_are_changed_and_its_tokens_are_revoked(browser, served, tmp_path) -> None:
     curl = await browser.run("window.copied")
     told = await act(browser, "#/applications", "Create an application", "failed", name="shop")
     assert "exists already" in told
-    assert "neither a whole number" in await act(browser, SHOP, "Change limits", "failed", requests_per_day="0")
+    await begin(browser, SHOP, "Change limits", requests_per_day="0")
+    await browser.until("document.activeElement.matches('[name=requests_per_day][aria-invalid]')")
+    await check_both_widths(browser, "applications-mistake")
+    assert (await texts(browser, "dialog .problem"))[0].startswith("“Requests per day”: '0' is neither a whole number")
+    await finish(browser, "failed")
     await act(browser, SHOP, "Change limits", requests_per_day="", requests_per_month="1000")
     (row,) = json.loads(served.user.atoll("app", "list", "--json").stdout)["applications"]
     assert row["entry"] == {"models": ["doub*"], "requests_per_month": 1000}
@@ -122,6 +152,8 @@ async def test_its_limits_are_changed_and_its_tokens_are_revoked(browser, served
     second = await browser.until(f"{DIALOG}.querySelector('.request-code')?.innerText")
     await finish(browser)
     await act(browser, SHOP, f"Revoke the token {first}")
+    await shows(browser, "revoked")
+    assert await browser.run("document.activeElement.ariaLabel") == "Tokens of shop"
     await wait_for_status(curl, tmp_path, 401)
     await wait_for_status(second, tmp_path, 200)
     await act(browser, SHOP, "Remove", name="shop")

@@ -66,6 +66,8 @@ class RequestTotals(JsonObject):
     """The recent requests for a version at all sites."""
 
     requests: int
+    per_s: float
+    """In the last minute."""
     errors: int
     p99_ms: float
     """Of the slowest site."""
@@ -74,7 +76,6 @@ class RequestTotals(JsonObject):
 class FleetRequests(JsonObject):
     """``GET /data/models/requests``."""
 
-    window_s: float
     models: dict[str, RequestTotals]
     """By ``MODEL:VERSION``."""
     silent: list[str]
@@ -122,7 +123,6 @@ class Placement(JsonObject):
 class ModelDetails(JsonObject):
     """``GET /data/model``."""
 
-    window_s: float
     sample_s: float
     versions: list[ShownVersion]
     placement: Placement | None

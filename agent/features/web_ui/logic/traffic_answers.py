@@ -21,6 +21,7 @@ class TrafficSums(RecentTraffic):
     p50_ms_by_step: list[float | None]
     p99_ms_by_step: list[float | None]
     errors_percent_by_step: list[float | None]
+    """The failed requests. A rejected one is its client's mistake, and no error of a model or a site."""
     models: dict[str, RecentTraffic]
     """The busiest."""
     has_more_models: bool

@@ -74,8 +74,7 @@ class TrafficAdder:
             p50_ms_by_step=[shorten(step.percentile_ms(50)) for step in self._steps],
             p99_ms_by_step=[shorten(step.percentile_ms(99)) for step in self._steps],
             errors_percent_by_step=[
-                shorten(100 * (step.failed + step.rejected) / step.count) if step.count else None
-                for step in self._steps
+                shorten(100 * step.failed / step.count) if step.count else None for step in self._steps
             ],
             models={name: self._describe(self._models[name]) for name in busiest[:MODELS_MAX]},
             has_more_models=self._has_more_models or len(busiest) > MODELS_MAX,

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from itertools import islice
-from math import inf
 from operator import itemgetter
 
 from agent.daemon.api.site_listing import LISTED_MAX, by_attention, in_short, shortened
@@ -31,6 +30,7 @@ from agent.logic.membership.member import Member
 from agent.logic.site.gateway_view import known_models
 from agent.logic.site.models.lifecycle import ModelState
 from agent.logic.site.site import Site
+from agent.wire.answers.models import RequestMetrics
 from agent.wire.answers.rollouts import ModelRollout
 from agent.wire.catalog_documents import Deployment, Key
 from agent.wire.gateway_control_messages import model_key
@@ -50,15 +50,8 @@ class PageModels:
     """Reads the models of one site and of the cluster."""
 
     def __init__(
-        self,
-        site: Site,
-        models: AdminModels,
-        rollouts: AdminRollouts,
-        requests: ClusterModelRequests,
-        started_at: float = -inf,
+        self, site: Site, models: AdminModels, rollouts: AdminRollouts, requests: ClusterModelRequests
     ) -> None:
-        """``started_at``: when this site started, in monotonic seconds."""
-        self._started_at = started_at
         self._site, self._models, self._rollouts = site, models, rollouts
         self._requests = requests
         self._overviews: dict[str, tuple[float, ModelOverview]] = {}
@@ -168,23 +161,18 @@ class PageModels:
         total: dict[str, RequestTotals] = {}
         for models in by_site.answers.values():
             for model, figures in models.items():
-                known = total.setdefault(model, RequestTotals(requests=0, errors=0, p99_ms=0))
+                known = total.setdefault(model, RequestTotals(requests=0, per_s=0, errors=0, p99_ms=0))
                 known.requests += figures.requests
+                known.per_s += _find_rate(figures)
                 known.errors += figures.errors
                 known.p99_ms = max(known.p99_ms, figures.p99_ms)
         asked = self._requests.asked()
         return FleetRequests(
-            window_s=self._measure_window(),
             models=total,
             silent=sorted(set(asked) - by_site.answers.keys()),
             asked=len(asked) + 1,
             unanswered=by_site.list_unanswered(),
         )
-
-    def _measure_window(self) -> int:
-        """The seconds that the counts cover. Only of a site without others is it known that they began later."""
-        age_s = inf if self._site.swim.members() else monotonic_s() - self._started_at
-        return round(min(max(age_s, SAMPLE_S), SAMPLE_S * SAMPLES))
 
     async def model(self, name: str, find: str = "") -> ModelDetails:
         """See ``ModelViews.model``."""
@@ -201,6 +189,8 @@ class PageModels:
             key = f"{name}:{row.version}"
             for place in listed:
                 place.figures = by_site.answers.get(place.name, {}).get(key)
+                if place.figures:
+                    place.figures.per_s = _find_rate(place.figures)
                 place.is_silent = place.name not in by_site.answers
             row.sites = listed
         rollouts = [
@@ -208,7 +198,6 @@ class PageModels:
             for rollout in self._rollouts.rollouts(name)
         ]
         return ModelDetails(
-            window_s=self._measure_window(),
             sample_s=SAMPLE_S,
             versions=rows,
             placement=self._placement(name),
@@ -235,6 +224,11 @@ class PageModels:
             memory_bytes_min=body.memory_bytes_min,
             power_free_w_min=body.power_free_w_min,
         )
+
+
+def _find_rate(figures: RequestMetrics) -> float:
+    """An older site tells no rate, so the mean of all its samples stands in."""
+    return figures.requests / (SAMPLE_S * SAMPLES) if figures.per_s is None else figures.per_s
 
 
 def _in_short(rollout: ModelRollout) -> RolloutBrief:

@@ -49,9 +49,7 @@ def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: Mod
         *commands.PageCommands(core.settings.admin_socket, core.settings.identity_dir / "admin.key").routes(),
         *curves.routes(),
         *traffic.routes(),
-        *models.routes(
-            PageModels(site, serving.admin, AdminRollouts(site), serving.requests, core.lifecycle.started_at)
-        ),
+        *models.routes(PageModels(site, serving.admin, AdminRollouts(site), serving.requests)),
         *model_playground.routes(gateway, applications.for_page),
         *model_examples.routes(gateway, applications.for_page, lambda: applications.listen),
         *training.routes(jobs.jobs.job, site.catalog, jobs.results),

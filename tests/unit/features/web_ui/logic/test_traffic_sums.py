@@ -30,7 +30,7 @@ def test_each_site_s_rate_is_over_the_time_that_it_has_measured():
     sums = added(steady, begun)
     assert (sums.per_s, sums.per_s_by_step[-2:], sums.models["ocr"].per_s) == (14, [10, 14], 4)
     assert (sums.total.requests, sums.total.failed, sums.total.rejected) == (3008, 1, 1)
-    assert sums.errors_percent_by_step[-2:] == [0, 1.852]
+    assert sums.errors_percent_by_step[-2:] == [0, 0.9259], "a rejected request is no error"
 
 
 def test_percentiles_are_those_of_all_requests():

@@ -143,8 +143,13 @@ function showOne(place, site, name) {
   const facts = element("dl", { class: "facts" });
   const meters = element("div", { class: "stack meters" });
   const told = notices(site);
-  const limits = watchLimits(name, (answer, text) => ((limited = answer), setText(limitsProblem, text), draw()));
   const usage = monthSummary(name);
+  const limits = watchLimits(name, (answer, text) => {
+    limited = answer;
+    setText(limitsProblem, text);
+    draw();
+    if (answer.length) usage.follow(Object.values(answer[0].limits).map((balance) => balance.used).join());
+  });
   const tokens = site.isAdmin() ? tokensPanel(site, name, buttons.issue) : null;
   const panel = (title, action, ...parts) => element("section", { class: "panel stack" }, element("div", { class: "bar" }, element("h3", {}, title), element("span", { class: "actions" }, action)), parts);
   const refresh = element("button", { type: "button", "data-action": "Refresh", onclick: () => (limits.refresh(), usage.load()) }, "Refresh");

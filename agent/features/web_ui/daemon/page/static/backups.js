@@ -1,6 +1,6 @@
 // The last good backup of each site.
 
-import { badge, element, explanation, instant, plural, setText, table } from "./elements.js";
+import { asOfNow, badge, element, explanation, instant, plural, setText, table } from "./elements.js";
 
 /** @typedef {Pick<Api.SiteBackup, "name" | "state" | "held_at" | "note"> & Partial<Api.SiteBackup>} Row */
 
@@ -43,7 +43,7 @@ export function mount(root, site) {
       const listed = new Set(sites.map((row) => row.name));
       const rows = [...sites, ...silent.filter((row) => !listed.has(row.name))];
       list.update(rows, true);
-      setText(summary, summaryText(rows));
+      setText(summary, `${asOfNow()} ${summaryText(rows)}`);
       setText(problem, "");
     } catch (error) {
       setText(problem, explanation(error));

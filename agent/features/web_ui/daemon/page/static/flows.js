@@ -1,6 +1,6 @@
 // Data flows: what left one site or all, to whom and under which label, and what was refused, from the sites' audit logs.
 
-import { badge, byName, bytes, choice, element, explanation, instant, number, offer, saveCsv, setText, svg, table } from "./elements.js";
+import { asOfNow, badge, byName, bytes, choice, element, explanation, instant, number, offer, saveCsv, setText, svg, table } from "./elements.js";
 import { together } from "./flow_logs.js";
 import { sankey } from "./sankey.js";
 
@@ -19,7 +19,7 @@ const NAMED_MAX = 5;
 
 /** @param {Site} site */
 export function mount(root, site) {
-  /** @type {[number, string, string, Together, () => void]} */
+  /** @type {[number, string, string, Together & {asOf?: string}, () => void]} */
   let [period, measure, whose, told, stop] = [86400, "bytes", site.name, null, () => {}];
   let latest = null; // what was asked last
   let names = [site.name];
@@ -143,7 +143,7 @@ export function mount(root, site) {
     const missing = found.missing.map(([name]) => name).sort(byName);
     const some = `${missing.slice(0, NAMED_MAX).join(", ")}${missing.length > NAMED_MAX ? " and others" : ""}`;
     setText(problem, missing.length ? `${missing.length} of ${asked.length} logs could not be read, and what they hold is missing here: ${some}` : "");
-    told = together(found.answers);
+    told = { ...together(found.answers), asOf: asOfNow() };
     draw();
   }
 
@@ -160,7 +160,7 @@ export function mount(root, site) {
     forbidden.className = wrong ? "problem" : "hint";
     const sum = (rows, key) => rows.reduce((all, one) => all + one[key], 0).toLocaleString("en");
     [sum(told.flows, "entries"), sum(told.refused, "count"), sum(told.failed, "count"), sum(told.relayed, "entries")].forEach((all, index) => setText(tabs[index][1], all));
-    setText(since, `${told.isUpperBound ? "At most " : ""}${bytes(total)} from ${told.whose} ${from}, by ${told.isOne ? "its own audit log" : "their own audit logs"}`);
+    setText(since, `${told.isUpperBound ? "At most " : ""}${bytes(total)} from ${told.whose} ${from}, by ${told.isOne ? "its own audit log" : "their own audit logs"}${told.asOf ? `. ${told.asOf}` : ""}`);
     offer(receiver, [...told.flows.map((one) => one.site), ...told.relayed.map((one) => one.name)], "every site");
     offer(model, told.flows.map((one) => one.what).filter(Boolean), "everything");
     picture.update(linksOf(told), measure === "bytes" ? bytes : number, measure);

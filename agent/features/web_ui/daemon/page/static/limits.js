@@ -30,6 +30,17 @@ export function listLimits({ name, entry }, limited) {
 export const usedPart = ({ size, balance }) => (balance ? 1 - balance.remaining / size : -1);
 
 /**
+ * Says which of an application's quotas are used up; empty if none is. A rate is left out, as it recovers within a minute.
+ * @param {Api.LimitedApplication} application
+ */
+export function usedUpText({ limits }) {
+  const ended = Object.entries(limits).filter(([, balance]) => balance.resets_at && balance.remaining <= 0);
+  if (!ended.length) return "";
+  const quotas = ended.map(([key, balance]) => `${number(balance.limit)} ${TITLES[key].toLowerCase()}`).join(" and ");
+  return `has used up its quota of ${quotas}, until ${instant(Math.max(...ended.map(([, balance]) => balance.resets_at)))}`;
+}
+
+/**
  * A bar with its figures. `isShort` leaves out what is held and when it is renewed.
  * @param {Limit} limit
  */
@@ -61,14 +72,15 @@ export function problemsText(applications) {
 
 /**
  * Reads the balances of one application, or of all, whenever `refresh()` is called and at intervals after that.
+ * `leastS()` may ask for longer intervals.
  * @param {(limited: Api.LimitedApplication[], problem: string) => void} show
  */
-export function watchLimits(application, show) {
+export function watchLimits(application, show, leastS = () => 0) {
   let [timer, asked] = [0, 0];
   async function refresh() {
     const mine = ++asked;
     clearTimeout(timer);
-    timer = setTimeout(refresh, REFRESH_MS);
+    timer = setTimeout(refresh, Math.max(REFRESH_MS, 1000 * leastS()));
     if (document.hidden) return;
     try {
       const { applications } = await request("GET", withQuery("/1/limits", { application }));

@@ -2,7 +2,7 @@
 
 import { deployment } from "./deploy.js";
 import { downloadsPanel } from "./downloads.js";
-import { badge, byName, bytes, choice, element, explanation, inPlace, mountItems, number, plural, searchField, setChildren, setText, table, unansweredText, withQuery } from "./elements.js";
+import { badge, byName, bytes, choice, element, explanation, inPlace, mountItems, number, percent, plural, searchField, setChildren, setText, table, unansweredText, withQuery } from "./elements.js";
 import { managementPanels } from "./model_actions.js";
 import { requestToCopy } from "./model_request.js";
 import { trial } from "./model_trial.js";
@@ -13,11 +13,12 @@ import { legend, siteMap } from "./site_map.js";
 
 /** @typedef {{name: string, versions: Api.VersionLine[], shown?: Api.VersionLine, others?: object, letters?: string, trouble?: number, figures?: Api.RequestTotals}} Model */
 /** @typedef {Api.ModelOverview & {grouped: Model[], isPart: boolean}} Overview */
-/** @typedef {Api.SiteWithMetrics & {version: string, rate: number, errors: number, p99: number}} Place */
+/** @typedef {Api.SiteWithMetrics & {version: string, isCode: boolean, rate: number, errors: number, p99: number}} Place */
 
 const DEPLOY = "-deploy"; // no model can have this name; -deploy:NAME fills in a name
 const ROWS = 60;
 const LINES = 8;
+const COUNTED = "Requests/s: the last minute. Errors and p99: the last five minutes. Unlike in the overview, requests count where the model runs, so those that were refused before, as over a quota, do not.";
 const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline", transformers: "transformers", library: "library for tables" };
 const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", failing: "bad", refused: "bad" };
 
@@ -60,7 +61,8 @@ function showAll(place, site) {
   const more = element("button", { type: "button", hidden: true, onclick: () => ((count += ROWS), draw(true)) });
   const deploy = element("span", { class: "actions for-admins" }, element("a", { class: "button", href: `#/models/${DEPLOY}` }, "Deploy a model"));
   const orders = [["busy", "Busiest"], ["name", "Name"], ["trouble", "In trouble"], ["rollouts", "Rollouts"]];
-  const list = element("section", { class: "panel" }, key, element("div", { class: "scrolling", tabindex: "0", role: "region", "aria-label": "Models" }, all), nothing, more);
+  const counted = element("p", { class: "hint counted", hidden: true }, `${COUNTED} The p99 is that of the slowest site.`);
+  const list = element("section", { class: "panel" }, key, element("div", { class: "scrolling", tabindex: "0", role: "region", "aria-label": "Models" }, all), nothing, more, counted);
   place.append(element("div", { class: "bar" }, find, choice("Show", orders, order, (one) => ((order = one), draw(true))), summary, deploy), list, rollouts);
   find.addEventListener("input", () => {
     found = find.value.trim().toLowerCase();
@@ -103,12 +105,12 @@ function showAll(place, site) {
     setChildren(body, rows);
     more.hidden = sorted.length <= count;
     setText(more, `Show ${Math.min(ROWS, sorted.length - count)} more of ${sorted.length}`);
-    const total = [...models.values()].reduce((sum, one) => sum + one.figures.requests, 0) / asked.window_s;
+    const total = [...models.values()].reduce((sum, one) => sum + one.figures.per_s, 0);
     const silent = asked.unanswered?.length ? `. ${unansweredText(asked)}` : "";
     const sample = told.unit === "site" ? "" : ` at a sample of ${plural(asked.asked ?? 0, "site")}`;
-    setText(summary, `${plural(models.size, "model")}, ${plural(told.site_count, "site")}, ${rate(total)} requests/s${sample}${silent}`);
+    setText(summary, `${plural(models.size, "model")}, ${plural(told.site_count, "site")}, ${number(total)} requests/s${sample}${silent}`);
     nothing.hidden = rows.length > 0;
-    all.hidden = !nothing.hidden;
+    all.hidden = counted.hidden = !nothing.hidden;
     if (nothing.hidden) return;
     if (found) nothing.replaceChildren("No model has this name.");
     else if (models.size) nothing.replaceChildren("No model is in trouble.");
@@ -141,9 +143,9 @@ function showAll(place, site) {
         const now = one.letters + Object.values(one.others);
         if (drawn !== now) where.replaceChildren(siteMap(one.letters, told.sites, one.name, one.others));
         drawn = now;
-        const { requests, errors, p99_ms } = one.figures;
-        setText(cells[0], requests ? rate(requests / asked.window_s) : "–");
-        setText(cells[1], errors ? share(errors / requests) : "–");
+        const { requests, per_s, errors, p99_ms } = one.figures;
+        setText(cells[0], requests ? number(per_s) : "–");
+        setText(cells[1], requests ? percent(errors / requests) : "–");
         cells[1].classList.toggle("problem", errors > 0);
         setText(cells[2], p99_ms ? number(p99_ms, "ms") : "–");
       },
@@ -167,7 +169,7 @@ function showAll(place, site) {
   follow();
   const stopRequests = site.follow("/data/models/requests", (answer) => {
     const isFirst = !asked;
-    asked = answer ?? asked ?? { models: {}, window_s: 1 };
+    asked = answer ?? asked ?? { models: {} };
     draw(isFirst);
   });
   const stopWidth = siteMap.onChange(() => draw(true));
@@ -202,9 +204,6 @@ function showGpus(place, site) {
   });
 }
 
-const rate = (value) => (value > 0 && value < 0.005 ? "< 0.01" : number(Math.round(100 * value) / 100));
-const share = (part) => `${rate(100 * part)} %`;
-
 /**
  * The versions by name. Each site's letter is that of the version that answers by default; "o": it serves another one.
  * @param {Api.VersionLine[]} versions
@@ -237,11 +236,12 @@ export function grouped(versions) {
  * @param {Partial<Api.FleetRequests>} asked
  */
 function sums(model, asked) {
-  const total = { requests: 0, errors: 0, p99_ms: 0 };
+  const total = { requests: 0, per_s: 0, errors: 0, p99_ms: 0 };
   for (const one of model.versions) {
     const figures = asked.models[`${one.name}:${one.version}`];
     if (!figures) continue;
     total.requests += figures.requests;
+    total.per_s += figures.per_s;
     total.errors += figures.errors;
     total.p99_ms = Math.max(total.p99_ms, figures.p99_ms);
   }
@@ -268,8 +268,8 @@ function showModel(place, site, name) {
       { title: "Version", value: (row) => row.version },
       { title: "State", value: (row) => row.state, show: (row) => state(row) },
       { title: "Device", value: (row) => row.device ?? "", show: (row) => device(row) },
-      { title: "Requests/s", numeric: true, value: (row) => row.rate, show: (row) => withLine(row, "requests_by_sample", row.is_silent ? "not told" : rate(row.rate)) },
-      { title: "Errors", numeric: true, value: (row) => row.errors, show: (row) => (row.errors ? share(row.errors) : "–") },
+      { title: "Requests/s", numeric: true, value: (row) => row.rate, show: (row) => withLine(row, "requests_by_sample", row.is_silent ? "not told" : number(row.rate)) },
+      { title: "Errors", numeric: true, value: (row) => row.errors, show: (row) => percent(row.errors) },
       { title: "p99", numeric: true, value: (row) => row.p99, show: (row) => (row.p99 ? number(row.p99, "ms") : "–") },
     ],
   });
@@ -283,7 +283,7 @@ function showModel(place, site, name) {
   const calling = element("section", { class: "panel", hidden: true }, element("h3", {}, "Call it"), example.element);
   const tried = site.isAdmin() ? trial(site, name, () => example.load().then(() => (calling.hidden = false))) : null;
   const managing = managementPanels(site, name);
-  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element, missing), downloads.element, managing.versions, managing.placement, placement.element, plots, rollout.element);
+  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element, missing, element("p", { class: "hint counted" }, COUNTED)), downloads.element, managing.versions, managing.placement, placement.element, plots, rollout.element);
   let isFirst = true;
   place.append(
     element("p", {}, element("a", { href: "#/models" }, "All models"), " · ", element("a", { href: `#/history//${encodeURIComponent(name)}` }, "Its history")),
@@ -310,14 +310,14 @@ function showModel(place, site, name) {
     const shown = answer.versions.find((one) => one.deployed) ?? answer.versions.at(-1);
     const label = shown.residency.length ? `only in ${shown.residency.join(", ")}` : "anywhere";
     setText(facts, `Version ${shown.version}, ${bytes(shown.bytes)}, may run ${label}${shown.source ? `, from ${shown.source}` : ""}`);
-    const rows = answer.versions.flatMap((version) => version.sites.map((one) => row(version, one, answer.window_s)));
+    const rows = answer.versions.flatMap((version) => version.sites.map((one) => row(version, one)));
     places.update(rows);
     setText(missing, unansweredText(answer));
     /** @type {[number, string][]} */
     const counts = answer.versions.flatMap((version) => Object.entries(version.states).map(([how, count]) => [count, `${count} ${how} with version ${version.version}`]));
     finding.hidden &&= counts.reduce((sum, [count]) => sum + count, 0) <= rows.length;
     setText(states, `${counts.map(([, text]) => text).join(", ")}; ${rows.length} listed`);
-    const asked = rows.filter((one) => one.figures?.requests_by_sample).sort((a, b) => b.rate - a.rate);
+    const asked = rows.filter((one) => one.figures?.requests_by_sample).sort((a, b) => b.figures.requests - a.figures.requests);
     const byKey = new Map(asked.map((one) => [`${one.name} ${one.version}`, one]));
     drawn = inPlace(drawn.filter((key) => byKey.has(key)), [...byKey.keys()], plots).slice(0, LINES);
     const busy = drawn.toSorted(byName).map((key) => byKey.get(key)); // a site keeps its colour when another gets busier
@@ -339,9 +339,9 @@ function showModel(place, site, name) {
  * @param {Api.SiteWithMetrics} one
  * @returns {Place}
  */
-function row(version, one, windowS) {
-  const { requests = 0, errors = 0, p99_ms = 0 } = one.figures ?? {};
-  return { ...one, version: version.version, rate: requests / windowS, errors: requests ? errors / requests : 0, p99: p99_ms };
+function row(version, one) {
+  const { requests = 0, per_s = 0, errors = 0, p99_ms = 0 } = one.figures ?? {};
+  return { ...one, version: version.version, isCode: version.is_code, rate: per_s, errors: requests ? errors / requests : null, p99: p99_ms };
 }
 
 /**
@@ -360,7 +360,8 @@ function series(one, key, convert, /** @type {Api.ModelDetails} */ { sample_s, v
 /** @param {Place} row */
 function state(row) {
   const shown = badge(STATES[row.state] ?? "warning", row.state);
-  return row.reason ? element("div", {}, shown, element("span", { class: "why" }, row.reason)) : shown;
+  const approval = row.isCode && row.state === "refused" && element("span", { class: "why" }, element("a", { href: "#/code" }, "See whether its code waits for approval"));
+  return row.reason ? element("div", {}, shown, element("span", { class: "why" }, row.reason), approval) : shown;
 }
 
 /** @param {Place} row */

@@ -4,6 +4,7 @@ import { deviceAttention } from "./device_attention.js";
 import { downloadsPanel } from "./downloads.js";
 import { badge, byName, element, explanation, number, percent, plural, setChildren, setText } from "./elements.js";
 import { jobsCard, streamsCard } from "./fleet_activity.js";
+import { usedUpText, watchLimits } from "./limits.js";
 import { modelStates, modelsPanel } from "./overview_models.js";
 import { trafficTiles } from "./overview_traffic.js";
 import { plane } from "./plane.js";
@@ -16,7 +17,7 @@ const FAILED_SHARE = 0.01; // of all requests; fewer failures are only counted
 
 /**
  * What the page knows so far. Each part is null until its first answer, and after an error.
- * @typedef {{sites: Api.SitePage, models: import("./overview_models.js").ModelState[], traffic: Api.FleetTraffic, jobs: Api.JobRow[], failing: Map<string, Api.FleetStream[]>}} Known
+ * @typedef {{sites: Api.SitePage, models: import("./overview_models.js").ModelState[], traffic: Api.FleetTraffic, jobs: Api.JobRow[], failing: Map<string, Api.FleetStream[]>, quotas: Api.LimitedApplication[]}} Known
  */
 
 const addressOf = (view, item) => `#/${view}/${encodeURIComponent(item)}`;
@@ -25,7 +26,7 @@ const addressOf = (view, item) => `#/${view}/${encodeURIComponent(item)}`;
  * Each is {kind, name, text, href}; the worst come first.
  * @param {Known} known
  */
-function listProblems({ sites, models, traffic, failing }) {
+function listProblems({ sites, models, traffic, failing, quotas }) {
   const found = [];
   const { failed, requests } = traffic?.total ?? {};
   if (failed && failed >= FAILED_SHARE * requests) found.push({ kind: "bad", name: "Requests", text: `${percent(failed / requests)} have failed in the last five minutes`, href: "#/history" });
@@ -33,6 +34,7 @@ function listProblems({ sites, models, traffic, failing }) {
   for (const text of sites?.fleet_problems ?? []) found.push({ kind: "warning", name: "Cluster", text, href: "#/models" });
   const troubled = inTrouble(sites?.sites ?? [], failing).sort((a, b) => byName(a.name, b.name));
   for (const { name, kind, lines } of troubled) found.push({ kind, name: `Site ${name}`, text: lines.join("; "), href: addressOf("sites", name) });
+  for (const one of quotas ?? []) if (usedUpText(one)) found.push({ kind: "warning", name: `Application ${one.application}`, text: usedUpText(one), href: addressOf("applications", one.application) });
   return found.sort((a, b) => Number(b.kind === "bad") - Number(a.kind === "bad"));
 }
 
@@ -40,12 +42,14 @@ function listProblems({ sites, models, traffic, failing }) {
  * Without a problem, the page calls the cluster healthy only if it has heard from all of it.
  * @param {Known} known
  */
-function verdict({ sites, models, traffic }) {
-  if (!sites || !models || !traffic) return badge("unknown", "Not everything has been read yet");
+function verdict({ sites, models, traffic, quotas }) {
+  if (!sites || !models || !traffic || !quotas) return badge("unknown", "Not everything has been read yet");
   if (sites.counts.unknown) return badge("unknown", `No known problem, but no report from ${plural(sites.counts.unknown, "site")}`);
   if (traffic.counted < traffic.site_count) return badge("unknown", `No known problem, but requests are not counted at ${plural(traffic.site_count - traffic.counted, "site")}`);
   const idle = models.filter((one) => one.kind !== "good").length;
   if (idle) return badge("unknown", `No known problem, but no site has loaded ${plural(idle, "model")}`);
+  const unread = quotas.filter((one) => !Object.keys(one.limits).length).length;
+  if (unread) return badge("unknown", `No known problem, but the limits of ${plural(unread, "application")} cannot be read`);
   return badge("good", "Sites and models are healthy");
 }
 
@@ -64,7 +68,7 @@ function problemsPanel() {
       const shown = problems.slice(0, LISTED_MAX);
       panel.hidden = !count;
       setChildren(list, shown.map(line));
-      setText(rest, count > shown.length ? `And ${number(count - shown.length)} more, which Sites and Models list.` : "");
+      setText(rest, count > shown.length ? `And ${number(count - shown.length)} more, which Sites, Models and Applications list.` : "");
       setChildren(status, [count ? badge(problems[0]?.kind ?? "warning", plural(count, "problem")) : verdict(known)]);
     },
   };
@@ -119,7 +123,7 @@ function listSteps({ sites, models, jobs }) {
 /** @param {Site} site */
 export function mount(root, site) {
   /** @type {Known} */
-  const known = { sites: null, models: null, traffic: null, jobs: null, failing: new Map() };
+  const known = { sites: null, models: null, traffic: null, jobs: null, failing: new Map(), quotas: null };
   const [problems, traffic, models, sites] = [problemsPanel(), trafficTiles(() => site.name), modelsPanel(), sitesPanel()];
   const steps = element("ul");
   const stepsPanel = element("section", { class: "panel steps for-admins", hidden: true }, element("h2", {}, "Next steps"), steps);
@@ -153,8 +157,14 @@ export function mount(root, site) {
     learn("traffic", answer?.total ? answer : null, error);
   });
 
-  // Asking for streams would load their feature at every site, so that waits until the cluster has some.
-  let devices = null;
+  // Asking for limits or streams would load their features, so that waits until the cluster has some.
+  let [limits, devices] = [null, null];
+  const learnQuotas = (quotas, problem) => (problem && !quotas.length ? learn("quotas", null, new Error(problem)) : learn("quotas", quotas));
+  site.follow("/data/unused-views", (answer) => {
+    if (limits || !answer) return;
+    if (answer.names.includes("usage") || !site.offers("applications")) learn("quotas", []);
+    else (limits = watchLimits("", learnQuotas, () => known.traffic?.fresh_s ?? 0)).refresh(); // as seldom as the requests, on metered links
+  });
   site.follow("/data/unused-views", (answer) => {
     if (devices || !answer || answer.names.includes("streams") || !site.offers("streams")) return;
     devices = deviceAttention(site);
@@ -162,6 +172,7 @@ export function mount(root, site) {
     left.append(streamsCard(site, (failing) => learn("failing", failing)));
   });
   return () => {
+    limits?.stop();
     devices?.stop();
     sites.close();
   };

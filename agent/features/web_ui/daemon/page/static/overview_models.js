@@ -30,8 +30,11 @@ export function modelStates({ models, sites, unit }) {
 /** Returns {element, update(states, traffic)}; `traffic` is null while it is not known. */
 export function modelsPanel() {
   const note = element("span", { class: "hint" });
-  /** @param {ModelRow} row */
-  const errorShare = ({ traffic }) => (traffic?.total.requests ? (traffic.total.failed + traffic.total.rejected) / traffic.total.requests : null);
+  /** @type {(title: string, key: "failed" | "rejected") => Column<ModelRow>} */
+  const shareColumn = (title, key) => {
+    const value = (/** @type {ModelRow} */ { traffic }) => (traffic?.total.requests ? traffic.total[key] / traffic.total.requests : null);
+    return { title, value, show: (row) => percent(value(row)), numeric: true };
+  };
   /** @param {ModelRow} row */
   const rate = ({ name, traffic }) =>
     element("span", { class: "with-line" }, Boolean(traffic?.total.requests) && sparkline(traffic.per_s_by_step.slice(-stepsShown(traffic)), `Requests for ${name} in the last five minutes`), number(traffic?.per_s));
@@ -46,12 +49,14 @@ export function modelsPanel() {
       { title: "State", value: (row) => row.text, show: (row) => badge(row.kind, row.text) },
       { title: "Requests/s", value: (row) => row.traffic?.per_s, show: rate, numeric: true },
       { title: "Median", value: (row) => row.traffic?.total.p50_ms, show: (row) => number(row.traffic?.total.p50_ms, "ms"), numeric: true },
-      { title: "Errors", value: errorShare, show: (row) => percent(errorShare(row)), numeric: true },
+      shareColumn("Errors", "failed"),
+      shareColumn("Rejected", "rejected"),
     ],
   });
+  const counted = element("p", { class: "hint counted" }, "Requests/s: the last minute. The rest: the last five minutes. Errors are 5xx, rejected requests 4xx.");
   const heading = element("div", { class: "bar" }, element("h2", {}, element("a", { href: "#/models" }, "Models")), note);
   return {
-    element: element("section", { class: "panel", "data-activity": "models" }, heading, rows.element),
+    element: element("section", { class: "panel", "data-activity": "models" }, heading, rows.element, counted),
     /**
      * @param {ModelState[]} states
      * @param {Api.FleetTraffic} traffic
@@ -63,6 +68,7 @@ export function modelsPanel() {
       const rank = (row) => ["warning", "bad"].indexOf(row.kind);
       all.sort((a, b) => rank(b) - rank(a) || (b.traffic?.total.requests ?? 0) - (a.traffic?.total.requests ?? 0) || byName(a.name, b.name));
       rows.update(all.slice(0, LISTED_MAX));
+      counted.hidden = !all.length;
       const some = all.length > LISTED_MAX && `${LISTED_MAX} of ${number(all.length)}: those in trouble, and the busiest`;
       setText(note, [some, traffic?.has_more_models && "each site reports only its busiest models, so rates may be higher"].filter(Boolean).join("; "));
     },

@@ -68,8 +68,8 @@ export function trafficTiles(here) {
       const show = (one, value, detail, ...lines) => one.update(value, detail, lines.map((line) => line.slice(-shown)), shown * traffic.step_s);
       show(rate, traffic.per_s, isNew ? `${plural(requests, "request")} since the start` : `last minute; ${plural(requests, "request")} in 5 min`, traffic.per_s_by_step);
       show(latency, p50_ms, p50_ms === null ? none : `median; p99 ${number(p99_ms, "ms")}`, traffic.p50_ms_by_step, traffic.p99_ms_by_step);
-      const kinds = `${number(failed)} failed (5xx), ${number(rejected)} rejected (4xx)`;
-      show(errors, requests ? (100 * (failed + rejected)) / requests : null, requests ? kinds : none, traffic.errors_percent_by_step);
+      const kinds = `${number(failed)} failed (5xx)${rejected ? `; not errors: ${number(rejected)} rejected (4xx)` : ""}`;
+      show(errors, requests ? (100 * failed) / requests : null, requests ? kinds : none, traffic.errors_percent_by_step);
       errors.element.classList.toggle("has-failures", failed > 0);
       return setText(note, coverage(traffic, here()));
     },

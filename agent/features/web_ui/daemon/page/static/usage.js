@@ -2,12 +2,14 @@
 
 import { request } from "./connection.js";
 import { grouped, tiles } from "./count_charts.js";
-import { badge, choice, element, explanation, instant, number, offer, saveCsv, setChildren, setText, someNames, table, unansweredWhy, withQuery } from "./elements.js";
+import { asOfNow, badge, choice, element, explanation, instant, number, offer, saveCsv, setChildren, setText, someNames, table, unansweredWhy, withQuery } from "./elements.js";
 import { lineChart } from "./plots.js";
 
 /** @typedef {{name: string, rows: Api.UsageRow[]}} Part */
 
 const MONTHS = 15;
+const RELOAD_MS_MIN = 5_000;
+const RELOAD_MS_MAX = 300_000; // a page that is left open must not keep all sites busy
 const LINES_MAX = 5; // with one more for all others
 const GROUPS = { application: "Application", model: "Model", requested_model: "Requested model", site: "Site", served_by: "Served by" };
 
@@ -108,7 +110,7 @@ export function mount(root, site) {
     const { rows } = report;
     save.disabled = saveSheet.disabled = !rows.length;
     setText(problem, gapsText(report));
-    setText(summary, rows.length ? notesText(report) : "No requests were counted in this period.");
+    setText(summary, `${asOfNow()} ${rows.length ? notesText(report) : "No requests were counted in this period."}`);
     if (!rows.length) return;
     const parts = [...grouped(rows, (row) => row[group] || "(none)")].map(([name, its]) => ({ name, rows: its }));
     if (group === "application") offer(applications, parts.map((part) => part.name), "all");
@@ -126,13 +128,26 @@ export function mount(root, site) {
   return () => ++asked;
 }
 
-/** This month's totals of one application: `{element, load()}`. */
+/**
+ * This month's totals of one application: `{element, load(), follow(use)}`. `follow` loads them again if `use`, a text
+ * that changes with them, has changed. Each report asks every site, so the pauses between such loads grow.
+ */
 export function monthSummary(application) {
   const totals = element("div", {}, element("p", { class: "hint" }, "Asking all sites …"));
   const problem = element("p", { class: "problem" });
+  const asOf = element("p", { class: "hint as-of" });
+  let [shownUse, nextAt, pauseMs, asked] = [null, 0, RELOAD_MS_MIN, 0];
+  function follow(use) {
+    shownUse ??= use;
+    if (use === shownUse || performance.now() < nextAt) return;
+    [shownUse, nextAt, pauseMs] = [use, performance.now() + pauseMs, Math.min(2 * pauseMs, RELOAD_MS_MAX)];
+    load();
+  }
   async function load() {
+    const mine = ++asked;
     try {
       const report = await request("GET", withQuery("/1/usage", { application, by: "application" }));
+      if (mine !== asked) return;
       const { rows } = report;
       const figures = [
         ["Completed requests", number(count(rows, "completed"))],
@@ -141,13 +156,16 @@ export function monthSummary(application) {
         ["Model tokens", marked(rows, tokens(rows))],
       ];
       setChildren(totals, [tiles(figures)]);
+      setText(asOf, asOfNow());
       setText(problem, gapsText(report));
     } catch (error) {
+      if (mine !== asked) return;
       setChildren(totals, []);
+      setText(asOf, "");
       setText(problem, explanation(error));
     }
   }
-  return { element: element("div", { class: "stack" }, totals, problem), load };
+  return { element: element("div", { class: "stack" }, totals, asOf, problem), load, follow };
 }
 
 /** @param {Api.UsageReport} report */

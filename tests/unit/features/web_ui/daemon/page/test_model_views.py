@@ -76,13 +76,13 @@ def test_many_versions_are_found_by_name(monkeypatch: pytest.MonkeyPatch) -> Non
 
 async def test_requests_are_those_of_all_sites_together() -> None:
     page, figures = page_of(two_sites())
-    slow = {"requests": 1, "errors": 1, "p99_ms": 9.0}
-    figures.told = {"site-1": {"m:1": {"requests": 5, "errors": 0, "p99_ms": 2.0}}}
+    slow = {"requests": 1, "per_s": 0.5, "errors": 1, "p99_ms": 9.0}
+    figures.told = {"site-1": {"m:1": {"requests": 75, "errors": 0, "p99_ms": 2.0}}}
     found = await page.requests()
     assert found["silent"] == ["site-2"]
     figures.told["site-2"] = {"m:1": slow}
     found = await page.requests()
-    assert found["models"] == {"m:1": {"requests": 6, "errors": 1, "p99_ms": 9.0}}
+    assert found["models"] == {"m:1": {"requests": 76, "per_s": 0.75, "errors": 1, "p99_ms": 9.0}}, "site-1 is older"
     assert found["silent"] == []
     figures.told = {"site-2": {"m:1": slow}}
     (version,) = (await page.model("m"))["versions"]
@@ -110,13 +110,3 @@ def test_a_rollout_names_a_site_that_was_stopped() -> None:
     rows = admin.rollouts("m")
     admin.add_stopped(rows)
     assert [group["sites"] for group in rows[0]["unanswered"]] == [["site-2"]]
-
-
-async def test_the_rates_of_a_new_site_are_over_the_time_that_it_has_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(model_views, "monotonic_s", lambda: 1040.0)
-    alone = World()
-    alone.add("FR")
-    for world, window_s in ((alone, 40), (two_sites(), 300)):
-        page, _ = page_of(world)
-        page._started_at = 1000.0
-        assert (await page.requests())["window_s"] == window_s
