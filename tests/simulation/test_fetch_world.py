@@ -71,6 +71,19 @@ def test_round_trips_alone_keep_a_satellite_link_from_uploading():
     assert outcome.last < 2.0
 
 
+@pytest.mark.parametrize("has_coordinates", [True, False])
+def test_nothing_crosses_back_without_labels_either(has_coordinates):
+    outcome = run(TWO_REGIONS, has_labels=False, has_coordinates=has_coordinates)
+    assert outcome.crossed[0] < 0.05
+    assert outcome.sent[0] < 2.0
+
+
+def test_sites_behind_nat_upload_if_the_open_ones_are_all_abroad():
+    outcome = run(SLOW, sites=8, regions=2, hidden=frozenset({2, 4, 6, 8}))
+    assert outcome.crossed[0] < 0.05
+    assert outcome.sent[0] < 2.0
+
+
 def test_sites_behind_nat_upload_if_they_are_the_majority():
     outcome = run(SLOW, sites=8, hidden=frozenset(range(1, 9)))
     assert outcome.sent[0] < 1.2
@@ -153,6 +166,11 @@ def test_a_holder_that_does_not_stream_does_not_spoil_the_savings_on_a_slow_link
     outcome = run(SLOW, sites=2, downlinks={1: 2.0}, not_streaming=old, unlisted_holders=old, coded_share=coded_share)
     assert outcome.sent[2] < 0.03
     assert outcome.last < 5 * coded_share + 0.2
+
+
+def test_a_small_difference_is_not_fetched_whole_from_a_peer_that_does_not_stream():
+    outcome = run(SLOW, sites=4, uplinks={0: 5.0}, downlinks={1: 0.5}, not_streaming=frozenset({2}), coded_share=0.02)
+    assert outcome.sent[2] < 0.01
 
 
 def test_a_holder_that_does_not_stream_takes_over_from_one_that_did():

@@ -148,10 +148,16 @@ class Fetch:
         working = [source for source in self._sources.values() if not (source.dropped or source.failures)]
         if any(source.in_flight for source in working):
             return "sources fail" if self._dry_spells else None
+        return self._why_idle(working)
+
+    def _why_idle(self, working: list[Source]) -> WaitReason:
         offering = [source for source in working if source.is_known and source.pieces & self._missing.unasked_pieces]
         if not all(source.is_metered for source in offering):
             return "other sites"
-        if offering or any(source.is_metered and not source.is_known for source in working):
+        failing = (source for source in self._sources.values() if source.dropped or source.failures)
+        if any(source.pieces & self._missing.unasked_pieces for source in failing):
+            return "sources fail"
+        if offering:
             return "metered"
         return "sources lack the rest" if any(source.is_known for source in working) else "sources fail"
 
@@ -191,6 +197,8 @@ class Fetch:
             spare = len(self._sources) - (self.missing - 1) // CHUNKS_PER_SOURCE
             if spare > 0 and self._is_small:
                 source.retry_at = self._began_at + spare * SPARE_SOURCE_S
+            if added.streams and not self._is_small:
+                source.coded_share = 0.0
             self._sources[added.source] = source
         self._sources_changed()
 
@@ -278,10 +286,9 @@ class Fetch:
         if (source := self._sources.get(event.source)) is None:
             return
         source.heard(event.count, self._now)
-        was_saving = source.is_saving
-        if event.wire_bytes is not None and not self._is_small:
-            source.note_coding(event.count, event.wire_bytes)
-        if source.is_saving != was_saving:
+        if not self._is_small:
+            source.note_coding(event.count, event.count * CHUNK_BYTES if event.wire_bytes is None else event.wire_bytes)
+        if not source.sent:  # later changes count from the next report
             self._sources_changed()
         if source.failures:
             source.failures = 0

@@ -13,9 +13,6 @@ from agent.wire.limits import CHUNK_BYTES
 RECENT_S: Final = 3.0
 """The time constant of a source's recent rate. It spans the pauses between the reports of a peer."""
 
-SAVING_SHARE_MAX: Final = 0.75
-"""Coding that leaves more of the bytes is not worth doing without a source."""
-
 CODED_CHUNKS: Final = 32
 """The share is an average over about so many chunks, since tensors differ."""
 
@@ -71,9 +68,9 @@ class Source:
     recent_chunks: float = 0.0
     """Those that had come until then, each with a weight that decays."""
     coded_share: float = 1.0
-    """The bytes that it has lately sent for each byte of its chunks."""
+    """The bytes that it has lately sent for each byte of its chunks; 0 while a stream may yet save any amount."""
     is_wasteful: bool = False
-    """It has the whole blob but cannot code it, and another such source saves much by coding."""
+    """It cannot code chunks, and a source with the whole blob saves much by coding."""
     next_chunk: int = -1
     """The chunk after the last run."""
     left_to_others: int = 0
@@ -103,11 +100,6 @@ class Source:
     def is_far(self) -> bool:
         """Whether it is in another region, or costs as much to reach."""
         return self.role in {"far", "far spared", "reserve"}
-
-    @property
-    def is_saving(self) -> bool:
-        """Whether its chunks come as much smaller differences, or well compressed."""
-        return self.coded_share < SAVING_SHARE_MAX
 
     @property
     def is_costly(self) -> bool:

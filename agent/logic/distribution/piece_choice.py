@@ -8,7 +8,7 @@
 - A source in another region is asked only for pieces that no near source has, and within this site's part among its
   partners. That ends if the near sources are much slower.
 - A source in reserve is asked for nothing while another seed works, unless the other sources are much slower. Without
-  such a seed, it counts as one in another region. A holder that cannot code chunks is in reserve too while a holder
+  such a seed, it counts as one in another region. A source that cannot code chunks is in reserve too while a holder
   that is no further away sends them much smaller.
 - A spared seed is asked for nothing while the other sources together are as fast as it was.
 - A site that is done with its part takes over the pieces that the others have left for too long.
@@ -48,24 +48,29 @@ SILENT_S: Final = 3.0
 MEASURING_CHUNKS: Final = 16
 """The rate of a seed is known after so many chunks, or as soon as they queue. Before, the window limits it."""
 
+CODED_SHARE_FOR_HOLDERS, CODED_SHARE_FOR_PEERS = 0.75, 0.25
+"""If coding leaves less than this share of the bytes, sources that cannot code go into reserve. For peers it must save
+more, because the seed then sends their parts again."""
+
 PARTNER_LAG_CHUNKS: Final = 8
 """A partner that has nothing when this site has got so many chunks is probably not fetching."""
 
 
 @dataclass(slots=True)
 class _Holdings:
-    """Sums over the working sources that are not metered. Those in reserve count only for ``anywhere``."""
+    """Sums over the working sources that are not metered. Those in reserve count only where it says so."""
 
     held_by: list[int]
     """Element ``k``: the pieces that more than ``k`` peers have; the last is empty."""
     at_near_peers: int = 0
+    at_reserve_peers: int = 0
     has_peers: bool = False
     has_peer_with_chunks: bool = False
     has_near_seed: bool = False
     has_own_near_seed: bool = False
     """A near seed has no other readers."""
     anywhere: int = 0
-    """With all pieces if a source has not answered yet."""
+    """Also in reserve. With all pieces if a source has not answered yet."""
     regional_part: int = 0
     """The pieces that this site brings into its region."""
 
@@ -81,16 +86,20 @@ class PieceChoice:
         self._summed: _Holdings | None = None
 
     def sources_changed(self) -> None:
-        """Note that a source was added, has reported its chunks, or has begun or ceased to work or to save bytes."""
+        """Note that a source was added, has reported its chunks, or has begun or ceased to work."""
         self._summed = None
-        saving = [
+        coding = [
             source
             for source in self._sources
-            if source.is_saving and source.is_whole and not (source.is_metered or source.dropped or source.is_reserve)
+            if source.coded_share < CODED_SHARE_FOR_HOLDERS
+            and (source.is_whole or not source.is_known)
+            and not (source.is_metered or source.dropped or source.failures or source.is_reserve)
         ]
         for source in self._sources:
-            is_raw = source.is_whole and not source.window.streams
-            source.is_wasteful = is_raw and any(source.is_far or not other.is_far for other in saving)
+            share_max = CODED_SHARE_FOR_HOLDERS if source.is_whole else CODED_SHARE_FOR_PEERS
+            source.is_wasteful = not source.window.streams and any(
+                other.coded_share < share_max and (source.is_far or not other.is_far) for other in coding
+            )
 
     def reported(self, source: Source, now: float) -> None:
         """Note that a source has reported its chunks, and judge its speed."""
@@ -159,7 +168,10 @@ class PieceChoice:
                 if now >= self._peers_due_at:
                     return wanted & source.part or wanted
                 source.look_at = min(source.look_at, self._peers_due_at)
-            return self._own_or_overdue(source, wanted & unseen, source.part, now, report_s)
+            if pieces := self._own_or_overdue(source, wanted & unseen, source.part, now, report_s):
+                return pieces
+            source.overdue |= holdings.at_reserve_peers  # their parts would be awaited in vain
+            return wanted & unseen & source.overdue
         if not source.is_costly:
             is_spared = source.part is not None and not unseen and not self._outruns(source, SEED_FASTER_MIN, now)
             return 0 if is_spared and any(other.in_flight for other in self._sources if other.is_peer) else wanted
@@ -228,6 +240,7 @@ class PieceChoice:
         for source in working:
             found.anywhere |= source.pieces
             if source.is_reserve:
+                found.at_reserve_peers |= source.pieces if source.is_peer else 0
                 continue
             found.has_peers |= not source.is_seed
             found.has_peer_with_chunks |= source.is_peer and not source.is_empty

@@ -148,13 +148,15 @@ def _reserves(sources: Sequence[SiteId], swarm: Swarm) -> list[SiteId]:
     distances = {site: distance_s for site in sources if (distance_s := swarm.distance_s(site)) is not None}
     seed_s = min((distances[seed] for seed in seeds if seed in distances), default=inf)
     spares_hidden = _has_enough_open(swarm)
+    # A leaf's own access link may be most of each round trip, and would hide a detour.
+    detour_s = (1.0 if _is_leaf(swarm) else DETOUR_FACTOR) * seed_s + DETOUR_S
 
     def is_reserve(site: SiteId) -> bool:
         is_abroad = regions[site] != home
         if not (is_seeded or is_abroad):  # the alternative is to cross between regions once more
             return False
         is_relayed = costs[site] == HIDDEN and distances.get(site, inf) > LAN_S
-        is_detour = site not in seeds and distances.get(site, 0.0) > DETOUR_FACTOR * seed_s + DETOUR_S
+        is_detour = site not in seeds and distances.get(site, 0.0) > detour_s
         return (is_seeded and is_abroad) or (is_relayed and spares_hidden) or is_detour
 
     return [site for site in sources if costs[site] != METERED and is_reserve(site)]
@@ -164,7 +166,7 @@ def _spared_seeds(sources: Sequence[SiteId], partners: Sequence[SiteId], swarm: 
     """Return the seeds that this site leaves to the open sites of their region, which it reads too."""
     me, regions, costs = swarm.me, swarm.regions, swarm.costs
     supplied = {regions[site] for site in sources if site in swarm.fetchers and costs[site] == OPEN}
-    is_leaf = costs[me] == METERED or (costs[me] == HIDDEN and _has_enough_open(swarm))
+    is_leaf = _is_leaf(swarm)
     is_first = me == min(partners, key=costs.__getitem__)  # its region must not depend on slow sites abroad
     return [
         seed
@@ -176,9 +178,16 @@ def _spared_seeds(sources: Sequence[SiteId], partners: Sequence[SiteId], swarm: 
     ]
 
 
+def _is_leaf(swarm: Swarm) -> bool:
+    """Whether the others avoid reading this site."""
+    cost = swarm.costs[swarm.me]
+    return cost == METERED or (cost == HIDDEN and _has_enough_open(swarm))
+
+
 def _has_enough_open(swarm: Swarm) -> bool:
-    """Whether the sites behind NAT are so few that their uplinks are not needed."""
-    counts = Counter(swarm.costs[site] for site in (*swarm.seeds, *swarm.fetchers))
+    """Whether the sites behind NAT are so few in the seeds' regions that their uplinks are not needed."""
+    seeded = {swarm.regions[seed] for seed in swarm.seeds}
+    counts = Counter(swarm.costs[site] for site in (*swarm.seeds, *swarm.fetchers) if swarm.regions[site] in seeded)
     return counts[HIDDEN] <= counts[OPEN]
 
 

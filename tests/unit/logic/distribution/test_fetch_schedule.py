@@ -297,7 +297,25 @@ def test_it_tells_why_it_waits():
     fetch.step(SourceAdded("wired"), 0.0)
     fetch.step(SourceAdded("mobile", is_metered=True), 0.0)
     fetch.step(ChunksFailed("wired", 0, 1, "failed"), 0.1)
+    assert fetch.waits_for == "sources fail", "the metered one has never answered"
+    fetch = make(40)
+    ((_, index),) = requests(fetch.step(SourceAdded("mobile", is_metered=True), 0.0))
+    fetch.step(SourceAdded("unheard", role="far"), 0.0)
+    fetch.step(AvailabilityReceived("mobile", ones(40)), 0.1)
+    fetch.step(ChunksArrived("mobile", index, 1), 0.2)
     assert fetch.waits_for == "metered"
+
+
+@pytest.mark.parametrize("is_metered", [False, True])
+def test_it_blames_the_failing_source_that_has_the_rest_and_not_the_others(is_metered):
+    fetch = make(40)
+    ((_, index),) = requests(fetch.step(SourceAdded("origin"), 0.0))
+    fetch.step(SourceAdded("other", is_metered=is_metered, role="far"), 0.0)
+    if not is_metered:
+        fetch.step(AvailabilityReceived("other", 0), 0.0)
+    fetch.step(AvailabilityReceived("origin", ones(40)), 0.0)
+    fetch.step(ChunksFailed("origin", index, 1, "failed"), 1.0)
+    assert fetch.waits_for == "sources fail"
 
 
 def test_a_broken_stream_is_one_failure_however_many_runs_it_owed():
