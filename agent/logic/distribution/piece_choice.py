@@ -168,10 +168,10 @@ class PieceChoice:
                 if now >= self._peers_due_at:
                     return wanted & source.part or wanted
                 source.look_at = min(source.look_at, self._peers_due_at)
-            if pieces := self._own_or_overdue(source, wanted & unseen, source.part, now, report_s):
-                return pieces
-            source.overdue |= holdings.at_reserve_peers  # their parts would be awaited in vain
-            return wanted & unseen & source.overdue
+            pieces = self._own_or_overdue(source, wanted & unseen, source.part, now, report_s)
+            if not pieces:
+                source.overdue |= holdings.at_reserve_peers  # their parts would be awaited in vain
+            return pieces or wanted & unseen & source.overdue
         if not source.is_costly:
             is_spared = source.part is not None and not unseen and not self._outruns(source, SEED_FASTER_MIN, now)
             return 0 if is_spared and any(other.in_flight for other in self._sources if other.is_peer) else wanted
