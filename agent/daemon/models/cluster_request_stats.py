@@ -54,7 +54,7 @@ class ClusterModelRequests:
         reply = ModelRequests(models={})
         for key in used:
             figures = _figures(self._recent.total(key, now))
-            figures.per_s = round(self._recent.rate(key, now, now - self._started_at), 4)
+            figures.per_s = round(self._recent.rate(key, now, self._started_at), 4)
             if name is not None:
                 _add_series(figures, self._recent.series(key, now))
             reply.models[":".join(versions[key])] = figures

@@ -60,8 +60,9 @@ class RecentModelRequests:
         last = int(now / SAMPLE_S)
         return [found.get(at, NO_COUNTS) for at in range(last - SAMPLES + 1, last + 1)]
 
-    def rate(self, key: bytes, now: float, age_s: float) -> float:
-        """Requests a second in the last minute, or in the ``age_s`` for which the site has run if that is shorter."""
+    def rate(self, key: bytes, now: float, started_at: float) -> float:
+        """Requests a second in the last minute, or since the site has started if that is shorter."""
+        age_s = now // SAMPLE_S * SAMPLE_S - started_at  # until the latest report
         requests = sum(counts.requests for counts in self.series(key, now)[-RATE_SAMPLES:])
         return requests / min(max(age_s, SAMPLE_S), SAMPLE_S * RATE_SAMPLES)
 

@@ -810,7 +810,7 @@ async def test_the_overview_lists_the_worst_problems_and_counts_the_others(brows
     for row in page.sites.rows[1:21]:
         row["status"] = "dead"
     await page.open("overview")
-    await browser.until("main.innerText.includes('more, which Sites and Models list')")
+    await browser.until("main.innerText.includes('more, which Sites, Models and Applications list')")
     await browser.until("main.innerText.includes('Not counted: ')")
     assert await browser.run("document.querySelectorAll('.problems li .bad').length") == 5
 

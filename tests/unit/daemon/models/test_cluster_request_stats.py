@@ -78,12 +78,14 @@ async def test_all_living_sites_are_asked_once_for_all_viewers() -> None:
 
 
 @pytest.mark.parametrize(("age_s", "per_s"), [(1, 3), (20, 1.5), (3600, 0.5)])
-async def test_each_site_s_rate_is_over_the_last_minute_or_the_time_that_it_has_run(age_s, per_s) -> None:
+async def test_each_site_s_rate_is_over_the_last_minute_or_the_time_that_it_has_run(age_s, per_s, monkeypatch) -> None:
     figures = {"requests": 5, "errors": 1, "p99_ms": 2.5, "per_s": 0.25}
     requests, _ = made({"paris": {"models": {"m:1": figures}}}, "paris")
-    requests._started_at = monotonic_s() - age_s
+    reported_at = monotonic_s() // 10 * 10
+    monkeypatch.setattr(cluster_request_stats, "monotonic_s", lambda: reported_at + 7)
+    requests._started_at = reported_at - age_s
     found = (await requests.by_site()).answers
-    assert (found["here"]["m:1"].per_s, found["paris"]["m:1"].per_s) == (pytest.approx(per_s, rel=0.1), 0.25)
+    assert (found["here"]["m:1"].per_s, found["paris"]["m:1"].per_s) == (per_s, 0.25)
 
 
 async def test_a_site_that_hangs_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,7 +18,7 @@ import { legend, siteMap } from "./site_map.js";
 const DEPLOY = "-deploy"; // no model can have this name; -deploy:NAME fills in a name
 const ROWS = 60;
 const LINES = 8;
-const COUNTED = "Requests/s: the last minute. Errors and p99: the last five minutes. Unlike in the overview, requests count where the model runs, so those that were refused before, as over a quota, do not.";
+const COUNTED = "Requests/s: the last minute. Errors and p99: the last five minutes. Only requests that have reached the model count, up to 20 s later than in the overview.";
 const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline", transformers: "transformers", library: "library for tables" };
 const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", failing: "bad", refused: "bad" };
 

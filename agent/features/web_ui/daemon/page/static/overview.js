@@ -109,12 +109,12 @@ function sitesPanel() {
  * What a new cluster may do next, as [view, address, title, text].
  * @param {Known} known
  */
-function listSteps({ sites, models, jobs }) {
+function listSteps({ sites, models, jobs, quotas }) {
   if (sites?.total !== 1) return [];
   const model = models?.find((one) => one.kind === "good");
   return [
     model && ["models", addressOf("models", model.name), `Try ${model.name}`, "Send a request from the browser."],
-    ["applications", "#/applications", "Create an application", "Give it a token and a quota."],
+    !quotas?.length && ["applications", "#/applications", "Create an application", "Give it a token and a quota."],
     ["add", "#/add", "Add a second site", "Sites share models, and take over for each other."],
     !jobs?.length && ["training", "#/training", "Train a model", "The data stays at its sites."],
   ].filter(Boolean);

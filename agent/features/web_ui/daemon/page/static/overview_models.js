@@ -53,7 +53,7 @@ export function modelsPanel() {
       shareColumn("Rejected", "rejected"),
     ],
   });
-  const counted = element("p", { class: "hint counted" }, "Requests/s: the last minute. The rest: the last five minutes. Errors are 5xx, rejected requests 4xx.");
+  const counted = element("p", { class: "hint counted" }, "Requests/s: the last minute. The rest: the last five minutes. Errors are 5xx, rejected requests 4xx. Those over a quota reach no model.");
   const heading = element("div", { class: "bar" }, element("h2", {}, element("a", { href: "#/models" }, "Models")), note);
   return {
     element: element("section", { class: "panel", "data-activity": "models" }, heading, rows.element, counted),
