@@ -1,4 +1,4 @@
-"""How much disk space stays free, and when operators are warned that it runs low."""
+"""How much disk space stays free, when operators are warned that it runs low, and how sizes are shown."""
 
 from typing import Final
 
@@ -14,3 +14,12 @@ FREE_BYTES_ENOUGH: Final = 20 << 30
 def fills_up(free: int, total: int) -> bool:
     """Whether an operator should look after a disk with so many free bytes."""
     return free < max(FREE_BYTES_MIN, min(FREE_SHARE_MIN * total, FREE_BYTES_ENOUGH))
+
+
+def format_bytes(count: float) -> str:
+    """A number of bytes in its largest fitting binary unit."""
+    for unit in ("B", "KiB", "MiB"):
+        if count < 1024:  # noqa: PLR2004 - binary units
+            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
+        count /= 1024
+    return f"{count:.1f} GiB"

@@ -12,6 +12,8 @@ from datetime import UTC, datetime
 from itertools import compress
 from typing import TYPE_CHECKING, Any
 
+from agent.foundation.disk_space import format_bytes
+
 if TYPE_CHECKING:  # most commands need no dataclasses
     from agent.foundation.fleet_answers import Unanswered
 
@@ -159,13 +161,7 @@ def rounded(value: float | None, digits: int) -> str:
     return "-" if value is None else f"{value:.{digits}f}"
 
 
-def size(count: float) -> str:
-    """A number of bytes in its largest fitting binary unit."""
-    for unit in ("B", "KiB", "MiB"):
-        if count < 1024:  # noqa: PLR2004 - binary units
-            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
-        count /= 1024
-    return f"{count:.1f} GiB"
+size = format_bytes
 
 
 _STYLES = {

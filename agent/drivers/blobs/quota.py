@@ -13,6 +13,7 @@ from typing import NoReturn
 
 from agent.drivers.system.directory_fsync_and_listing import files_in
 from agent.drivers.telemetry.prometheus_format import metric_family
+from agent.foundation.disk_space import format_bytes
 from agent.foundation.errors import DiskFull, StoreFault
 
 
@@ -69,9 +70,10 @@ class BlobQuota:
 
     def _refuse(self, needed_bytes: int, used_bytes: int) -> NoReturn:
         self.on_full()
+        needed, used, most = map(format_bytes, (needed_bytes, used_bytes, self.bytes_max))
         raise StoreFault(
             "the quota for blobs is used up",
-            why=f"{needed_bytes:,} bytes more are needed, {used_bytes:,} of {self.bytes_max:,} are used",
+            why=f"{needed} more are needed, {used} of {most} are used",
             mend="atoll blobs list shows what uses it; "
             "atoll model retire NAME:VERSION frees the space of a version;"
             " or raise storage.blob_bytes_max",
@@ -105,10 +107,11 @@ class BlobQuota:
         free = _free_bytes(self._folders[0])
         if free - needed_bytes - promised_bytes < self.reserve_bytes:
             self.on_full()
-            why = f"{needed_bytes:,} bytes are needed, {free:,} are free, {self.reserve_bytes:,} stay in reserve"
+            needed, reserve, promised = map(format_bytes, (needed_bytes, self.reserve_bytes, promised_bytes))
+            why = f"{needed} are needed, {format_bytes(free)} are free, {reserve} stay in reserve"
             raise DiskFull(
                 "the disk is full",
-                why=f"{why}, and {promised_bytes:,} are kept for other downloads" if promised_bytes else why,
+                why=f"{why}, and {promised} are kept for other downloads" if promised_bytes else why,
                 mend=(
                     "free space on the disk of state_dir; atoll model retire NAME:VERSION frees the space of a version"
                 ),

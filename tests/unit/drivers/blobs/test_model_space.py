@@ -19,7 +19,7 @@ def files(tmp_path, monkeypatch):
 
 def test_only_what_is_missing_must_fit(files):
     space = ModelSpace(files, lambda _: False)
-    with pytest.raises(DiskFull, match="140,000 bytes are needed, 100,000 are free"):
+    with pytest.raises(DiskFull, match=r"136\.7 KiB are needed, 97\.7 KiB are free"):
         space.promise(FIRST, 140_000)
     with (files.partial / FIRST[1].hex()).open("wb") as holes:
         holes.truncate(70_000)
@@ -35,7 +35,7 @@ def test_a_second_model_waits_while_the_first_needs_the_space(files):
     space.promise(FIRST, 60_000)
     fetching.add(FIRST[0])
     space.promise(FIRST, 60_000)
-    with pytest.raises(DiskFull, match="60,000 are kept for other downloads"):
+    with pytest.raises(DiskFull, match=r"58\.6 KiB are kept for other downloads"):
         space.promise(SECOND, 60_000)
     fetching.clear()
     space.promise(SECOND, 60_000)
@@ -43,5 +43,5 @@ def test_a_second_model_waits_while_the_first_needs_the_space(files):
 
 def test_the_quota_counts_all_files(files):
     files.room.bytes_max = 50_000
-    with pytest.raises(StoreFault, match="60,000 bytes more are needed"):
+    with pytest.raises(StoreFault, match=r"58\.6 KiB more are needed"):
         ModelSpace(files, lambda _: False).promise(FIRST, 60_000)

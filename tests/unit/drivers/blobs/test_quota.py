@@ -22,7 +22,7 @@ def test_what_is_there_counts_and_what_grows_beyond_the_quota_is_refused(tmp_pat
     here.take("two", 30)
     here.take("two", 40)
     assert here.used_bytes == 100
-    with pytest.raises(StoreFault, match=r"quota.*1 bytes more.*100 of 100"):
+    with pytest.raises(StoreFault, match=r"quota.*1 B more.*100 B of 100 B"):
         here.take("two", 41)
     assert here.used_bytes == 100
     assert len(told) == 1
