@@ -43,10 +43,10 @@ def wait_for_stream(sites: list[Daemon], blob: str) -> int:
     return stored_chunks(sites[1], blob)
 
 
-def begin(sites: list[Daemon], folder: Path, *more: str) -> tuple[Path, str]:
+def begin(sites: list[Daemon], folder: Path, *more: str, size_mib: int = 96) -> tuple[Path, str]:
     limit(sites[0], SLOW)
     wait_for(lambda: not any(map(count_streams, sites)), 30, "earlier streams have ended", sites)
-    model = write_large_model(folder, 96)
+    model = write_large_model(folder, size_mib)
     blob = push(sites[0], model, sites[1], more=more)
     wait_for_stream(sites, blob)
     return model.with_suffix(".data"), blob
@@ -134,7 +134,7 @@ def test_a_changed_residency_ends_a_stream(sites: list[Daemon], tmp_path: Path) 
 
 
 def test_a_site_stops_fetching_a_model_that_it_is_no_longer_to_serve(sites: list[Daemon], tmp_path: Path) -> None:
-    _, blob = begin(sites, tmp_path / "removed")
+    _, blob = begin(sites, tmp_path / "removed", size_mib=48)
     sites[0].cli("model", "remove", "removed:1", "--yes")
     wait_for(lambda: not any(map(count_streams, sites)), 20, "the stream ends", sites)
     assert not blob_path(sites[1], blob).exists()

@@ -69,7 +69,9 @@ from agent.wire.model_inventory import failing_key, handover_key
 from agent.wire.residency_matching import is_within
 
 LARGE_MODEL_BYTES = 64 << 20
-"""For a smaller model it is enough that each file's space is checked by itself, and a needless download may finish."""
+"""For a smaller model it is enough that each file's space is checked by itself."""
+CANCELLED_BYTES_MIN = 1 << 20
+"""A smaller download may finish although it is needless: that takes seconds even over a satellite."""
 LOOK_INTERVAL_S = 1.0
 """Least time between two placements: many members change at once when a cluster is in trouble."""
 
@@ -242,8 +244,8 @@ class SiteBlobs:
         self.serving_changed(now)
 
     def _cancel_downloads(self, dropped: Iterable[ModelVersion]) -> None:
-        """Stop fetching large versions that are no longer wanted here, to free the link for their successors."""
-        large = (version for version in dropped if version.bytes >= LARGE_MODEL_BYTES)
+        """Stop fetching versions that are no longer wanted here, to free the link for their successors."""
+        large = (version for version in dropped if version.bytes >= CANCELLED_BYTES_MIN)
         if not (running := {digest for version in large for digest in version.blobs if self.search.is_running(digest)}):
             return
         wanted = (*(item.version for item in self.site_models.items.values()), *self.spare_files.list_kept())
