@@ -284,7 +284,7 @@ def _refusal(client: AdminClient, place: ModelAtSite, model: str) -> AtollError:
     elif "serving.model_gpus" in reason:
         reason, _, mend = clean(reason).rpartition("; ")
     elif "cannot be fetched" in reason:
-        mend = "once that is fixed, the site continues by itself"
+        mend = "once that is fixed, the site continues by itself; the other sites do not wait for it"
     return AtollError(f"{clean(place.name)} refuses {model}", why=clean(reason), mend=mend)
 
 

@@ -84,9 +84,9 @@ def _site_rows(model: ListedVersion, found: DownloadList) -> list[SiteRow]:
     unserved = [row for row in found.unserved if (row.name, row.version) == key]
     states |= {row.site: ("loading", row.reason) for row in unserved}
     states |= {site.name: (site.state, site.reason) for site in model.sites}
-    for site in downloads:
-        if states[site][0] == "refused":  # gossip has no other word for a download that is stuck
-            states[site] = "fetching", f"its download keeps failing; {states[site][1]}"
+    for site, stuck in downloads.items():
+        if states[site][0] == "refused":  # gossip has no other word for a download that is stuck, or has been
+            states[site] = "fetching", "" if stuck.bytes_per_s else f"its download keeps failing; {states[site][1]}"
     rows = []
     for site, (state, reason) in states.items():
         download = None if state == "ready" else downloads.get(site)

@@ -13,8 +13,7 @@ from agent.wire.limits import MODEL_FILES_MAX
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 RELEASE_0_5 = "fccbd13f8"
 LABELS = {0: "entailment", 1: "contradiction"}
-TASK = "zero-shot-classification"
-"""Models for it are published unconverted."""
+UNCONVERTED = ("--task", "zero-shot-classification", "--defaults", '{"candidate_labels": ["a", "b"]}')
 
 
 def write_sharded_model(folder, count):
@@ -51,7 +50,7 @@ def test_the_older_site_is_named_keeps_working_and_gets_the_model_after_its_upgr
             wait_for(lambda: "old" in new.alive(), 60, "they meet", both)
             new.cli("model", "push", str(MAGIKA), "--name", "m", "--sites", "old")
 
-            pushed = new.cli("model", "push", sharded, "--name", "m", "--sites", "old", "--task", TASK, "--no-check")
+            pushed = new.cli("model", "push", sharded, "--name", "m", "--sites", "old", *UNCONVERTED, "--no-check")
             assert "old cannot fetch it before an upgrade" in pushed.stderr
             assert f"up to 64 files, and it has {MODEL_FILES_MAX}" in pushed.stderr
             printed = new.cli("get").stdout

@@ -18,3 +18,18 @@ def test_a_stuck_download_is_not_shown_as_a_refusal(monkeypatch, capsys):
     monkeypatch.setattr(status, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
     status.status(Mock(model="m", json=True))
     assert [row["state"] for row in json.loads(capsys.readouterr().out)["sites"]] == ["fetching", "refused"]
+
+
+def test_a_download_that_has_recovered_is_not_said_to_fail(monkeypatch, capsys):
+    model = {"name": "m", "version": "1"}
+    rates = {"stuck": 0, "recovered": 7 << 20}
+    answer = {
+        "downloads": [model | {"site": site, "bytes_per_s": rate} for site, rate in rates.items()],
+        "silent": [],
+        "not_asked": 0,
+        "models": [model | {"sites": [{"name": site, "state": "refused", "reason": ""} for site in rates]}],
+    }
+    monkeypatch.setattr(status, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
+    status.status(Mock(model="m", json=True))
+    rows = json.loads(capsys.readouterr().out)["sites"]
+    assert [row["site"] for row in rows if "keeps failing" in row["reason"]] == ["stuck"]

@@ -20,8 +20,11 @@ export function modelStates({ models, sites, unit }) {
   return [...grouped(models.filter((model) => !model.is_retired), (model) => model.name)].map(([name, versions]) => {
     const count = (letter) => sites.filter((_, index) => versions.some((version) => version.sites[index] === letter)).length;
     const [ready, refused, loading, failing, offline] = [..."rxlfa"].map(count);
+    const current = versions.find((version) => version.is_default);
+    const behind = current ? ready - [...current.sites].filter((letter) => letter === "r").length : 0;
+    const others = behind ? ` (${behind} with another version)` : "";
     const idle = !offline && versions.some((version) => version.is_on_request) ? "loads on request" : "ready nowhere";
-    const text = [ready ? `ready at ${plural(ready, unit ?? "site")}` : idle, loading && `loading at ${loading}`, refused && `refused at ${refused}`, failing && `failing at ${failing}`, offline && `offline at ${offline}`];
+    const text = [ready ? `ready at ${plural(ready, unit ?? "site")}${others}` : idle, loading && `loading at ${loading}`, refused && `refused at ${refused}`, failing && `failing at ${failing}`, offline && `offline at ${offline}`];
     const kind = ready ? (refused || failing ? "warning" : "good") : refused || failing || (offline && !loading) ? "bad" : "off";
     return { name, kind, text: text.filter(Boolean).join(", ") };
   });
