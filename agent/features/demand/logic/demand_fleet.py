@@ -19,6 +19,7 @@ from agent.logic.site.models.replica_shortlists import ReplicaShortlists
 from agent.logic.site.models.scaling_machine import Offered
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment
+from agent.wire.documents.kinds import capability_for_version
 from agent.wire.membership_records import SiteRecord
 from agent.wire.model_inventory import handover_key, unplaced_key
 from agent.wire.placement_messages import ONLY_HERE
@@ -218,20 +219,22 @@ class DemandFleet:
         if model not in self._by_model:
             deployment = self.offered[model].deployment
             residency = self.offered[model].version.residency
-            selectors = deployment.sites, deployment.tiers, deployment.regions, deployment.jurisdictions, residency
+            needs = capability_for_version(self.offered[model].version)
+            places = deployment.sites, deployment.tiers, deployment.regions, deployment.jurisdictions
+            selectors = *places, residency, needs
             if selectors not in self._by_selectors:
-                self._by_selectors[selectors] = self._select(deployment, residency)
+                self._by_selectors[selectors] = self._select(deployment, residency, needs)
             self._by_model[model] = self._by_selectors[selectors]
         return self._by_model[model]
 
-    def _select(self, deployment: Deployment, residency: tuple[str, ...]) -> _Selection:
+    def _select(self, deployment: Deployment, residency: tuple[str, ...], needs: Capability) -> _Selection:
         sites = self._sites
         selected = [
             site
             for site, candidate in sites.items()
             if candidate.is_taking and selects(deployment, residency, candidate.place, self._identities.groups)
         ]
-        hosts = [site for site in selected if supports(self._record(site), Capability.DEMAND)]
+        hosts = [site for site in selected if supports(self._record(site), max(Capability.DEMAND, needs))]
         coordinators = (
             Candidate(list_drawbacks(self._record(site), sites[site].place.tier), site, is_alive=True)
             for site in hosts or [self.me]
