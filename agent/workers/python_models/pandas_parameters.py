@@ -111,6 +111,8 @@ def _classify_item(item: ast.Subscript, parents: dict[ast.AST, ast.AST], *, is_f
             return "json"
         case ast.List() | ast.Compare():
             return "pandas"
+        case _:
+            pass
     if isinstance(parent, ast.Attribute) and not _is_of_json(parent.attr):
         return "pandas"
     return "json" if _called(item, parents) in _CONVERTERS else "key"

@@ -8,11 +8,15 @@ import hashlib
 import os
 import re
 import time
+from importlib import import_module
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 import huggingface_hub as hub
-from huggingface_hub import constants, utils
+from huggingface_hub import constants
+
+utils: Any = import_module("huggingface_hub.utils")
+"""The client documents these helpers, but does not declare them for type checkers."""
 
 RESUMED_BYTES_MIN: Final = 16 << 20
 """A smaller file is soon downloaded again, and is not worth the additional requests."""
