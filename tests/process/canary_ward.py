@@ -17,7 +17,8 @@ from daemon_cluster import wait_for
 from PIL import Image
 from streams.stream_sites import apply_stream, push_code, row_of, store_visitors, table
 
-from agent.wire.history_points import Curve
+from agent.foundation.errors import Malformed
+from agent.wire.history_points import Curve, LiveCurve
 from agent.wire.messagepack_codec import unpack
 from tests.unit.drivers.small_model_server import SmallModelServer
 
@@ -156,10 +157,19 @@ def places_with_figures(got: list[tuple[str, bytes, str]], warnings: list[str]) 
     return places
 
 
+def _has_requests(packed: bytes) -> bool:
+    """Whether an answer to the question ``history`` or ``live-requests`` shows any."""
+    try:
+        return any(point.own.count for _, point in unpack(Curve, packed).points)
+    except Malformed:
+        live = unpack(LiveCurve, packed)
+        return bool(live.models) or any(requests.count for _, requests in live.steps)
+
+
 def _has_figure(value, *, is_bound: bool = False) -> bool:
     match value:
         case {"curve": curve}:
-            return any(point.own.count for _, point in unpack(Curve, base64.b64decode(curve)).points)
+            return _has_requests(base64.b64decode(curve))
         case {"requests": count, "p99_ms": _}:  # all requests are bound to Germany
             return bool(count)
         case {"verdict": str()}:
