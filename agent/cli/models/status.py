@@ -85,8 +85,11 @@ def _site_rows(model: ListedVersion, found: DownloadList) -> list[SiteRow]:
     states |= {row.site: ("loading", row.reason) for row in unserved}
     states |= {site.name: (site.state, site.reason) for site in model.sites}
     for site, stuck in downloads.items():
-        if states[site][0] == "refused":  # gossip has no other word for a download that is stuck, or has been
-            states[site] = "fetching", "" if stuck.bytes_per_s else f"its download keeps failing; {states[site][1]}"
+        state, reason = states[site]
+        if state in ("fetching", "refused") and stuck.bytes_per_s:
+            states[site] = "fetching", ""  # the reason is that of an earlier attempt
+        elif state == "refused":  # gossip has no other word for a download that is stuck
+            states[site] = "fetching", f"its download keeps failing; {reason}"
     rows = []
     for site, (state, reason) in states.items():
         download = None if state == "ready" else downloads.get(site)

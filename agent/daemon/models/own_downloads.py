@@ -25,6 +25,8 @@ REASONS: Final = {
     "queued": "waiting for this site's other downloads",
 }
 """Words for ``FetchProgress.waits_for``. If the files of a model differ, the first of these counts."""
+BYTES_PER_S_MIN: Final = 200
+"""Less is the traffic of questions and answers, and no download: it would hide why the site waits."""
 _LACKS_SPACE: Final = ("the disk is full", "the quota for blobs is used up")
 """In the reason of a failed fetch (``drivers/blobs/quota.py``)."""
 
@@ -50,6 +52,8 @@ async def measure_download(row: Download, blobs: BlobStore, files: Sequence[Dige
 def _add_rate(row: Download, running: Sequence[FetchProgress]) -> None:
     # On a slow link, bytes arrive for a long time before their chunk is stored.
     row.bytes_per_s = math.ceil(sum(max(found.bytes_per_s, found.wire_bytes_per_s) for found in running))
+    if row.bytes_per_s < BYTES_PER_S_MIN and not any(found.bytes_per_s for found in running):
+        row.bytes_per_s = 0
     row.received_bytes_per_s = math.ceil(sum(found.wire_bytes_per_s for found in running))
     row.sources = sorted({source for found in running for source in found.sources})[:SOURCES_TOLD_MAX]
     if row.bytes_per_s and row.total_bytes:

@@ -31,7 +31,7 @@ class BlobQuota:
         self._folders = folders
         self.reserve_bytes, self.bytes_max = reserve_bytes, bytes_max
         self.on_full: Callable[[], object] = lambda: None
-        """Called from any thread when a limit was reached."""
+        """Called from any thread when a limit was reached, and deleting blobs may help."""
         self._lock = threading.Lock()
         self._sizes: dict[str, int] | None = None
 
@@ -69,7 +69,8 @@ class BlobQuota:
             self._refuse(grows, used)
 
     def _refuse(self, needed_bytes: int, used_bytes: int) -> NoReturn:
-        self.on_full()
+        if needed_bytes <= self.bytes_max:  # otherwise no deletion would help
+            self.on_full()
         needed, used, most = map(format_bytes, (needed_bytes, used_bytes, self.bytes_max))
         raise StoreFault(
             "the quota for blobs is used up",
@@ -106,7 +107,8 @@ class BlobQuota:
         """
         free = _free_bytes(self._folders[0])
         if free - needed_bytes - promised_bytes < self.reserve_bytes:
-            self.on_full()
+            if needed_bytes <= free + self.used_bytes:  # otherwise no deletion would help
+                self.on_full()
             needed, reserve, promised = map(format_bytes, (needed_bytes, self.reserve_bytes, promised_bytes))
             why = f"{needed} are needed, {format_bytes(free)} are free, {reserve} stay in reserve"
             raise DiskFull(

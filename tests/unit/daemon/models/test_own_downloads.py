@@ -37,3 +37,8 @@ async def test_files_that_are_done_count_with_those_on_their_way():
 async def test_a_download_that_stands_still_says_why_and_has_no_time_left(reasons, failure, expected):
     row = await measure({n: FetchProgress(0, 9, 0, 0, 0, (), why) for n, why in enumerate(reasons)}, failure)
     assert (row.waits_for, row.left_s) == (expected, None)
+
+
+async def test_a_few_bytes_of_questions_do_not_hide_the_reason():
+    row = await measure({"first": FetchProgress(0, 900, 400, 0, 37, ("a",), "no source")})
+    assert (row.bytes_per_s, row.waits_for, row.left_s) == (0, "no source", None)

@@ -93,8 +93,9 @@ async def test_collecting_is_asked_of_the_machine(tmp_path: Path) -> None:
 
 async def test_the_machine_hears_of_a_full_disk(tmp_path: Path) -> None:
     found = Desk(tmp_path)
+    await found.store.put_bytes(bytes(500))
     with pytest.raises(StoreFault):
-        await found.store.put_bytes(bytes(1001))
+        await found.store.put_bytes(bytes(501))
     await asyncio.sleep(0)
     assert found.fed == [BlobsFull()]
 

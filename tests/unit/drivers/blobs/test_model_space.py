@@ -45,3 +45,17 @@ def test_the_quota_counts_all_files(files):
     files.room.bytes_max = 50_000
     with pytest.raises(StoreFault, match=r"58\.6 KiB more are needed"):
         ModelSpace(files, lambda _: False).promise(FIRST, 60_000)
+
+
+@pytest.mark.parametrize("quota_bytes", [0, 60_000])
+def test_nothing_is_deleted_for_a_model_that_could_never_fit(files, quota_bytes):
+    (files.data / SECOND[0].hex()).write_bytes(bytes(50_000))
+    files.room.bytes_max, told = quota_bytes, []
+    files.room.on_full = lambda: told.append("make room")
+    space = ModelSpace(files, lambda _: False)
+    with pytest.raises(StoreFault):
+        space.promise(FIRST, 1_000_000)
+    assert not told
+    with pytest.raises(StoreFault):
+        space.promise(FIRST, 20_000 if quota_bytes else 120_000)
+    assert told
