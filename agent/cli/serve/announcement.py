@@ -32,6 +32,8 @@ def print_example(folder: LocalSiteFolder, access: Access, model: str, example: 
     print()
     if example.problem:
         print(f"Put in your own values. With these made-up ones, the response is: {clean(example.problem)}\n")
+    elif not example.is_tested:
+        print("Put in your own values. These are made up, and have not been sent to the model.\n")
 
 
 def print_site(site: LocalSite, access: Access, *, can_add_sites: bool) -> None:

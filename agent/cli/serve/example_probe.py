@@ -17,7 +17,7 @@ from agent.cli.shared.client import read_body
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
 from agent.logic.serving.example_code import list_form_fields, make_files, write_curl
-from agent.logic.serving.example_requests import ExampleRequest, example_requests
+from agent.logic.serving.example_requests import ExampleRequest, example_requests, has_guessed_content
 from agent.logic.serving.model_signature import Signature, signature_of_metadata
 from agent.logic.serving.outlier_detection import FAILURES_IN_A_ROW
 
@@ -32,14 +32,18 @@ class Example:
 
     command: str
     problem: str = ""
-    """Why the model does not answer it; empty if it does."""
+    """Why the model does not answer it; empty if it does, or was not asked."""
     is_chat: bool = False
+    is_tested: bool = True
 
 
 def find_example(access: Access, name: str, version: str, folder: Path) -> Example:
     """Return the first made-up request that the version answers, or else the likeliest; its files go to ``folder``."""
     signature = _wait_for_default(access, name, version)
     requests = example_requests(signature)
+    if len(requests) == 1 and has_guessed_content(signature):
+        # There is nothing to choose from, and an exception in the code would count as a failure of the model.
+        return Example(_curl(access, requests[0], signature, folder), is_tested=False)
     errors: list[AtollError] = []
     for request in requests:
         try:

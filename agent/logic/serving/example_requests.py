@@ -12,10 +12,10 @@ from typing import Any
 
 from agent.logic.serving.language_interface import UPSTREAM
 from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK
-from agent.logic.serving.model_signature import FREE, LANGUAGE, Signature, TensorSpec
+from agent.logic.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature, TensorSpec
 from agent.logic.serving.named.model_names import ANY_COLUMN, BOOLEAN, DATE, IMAGE, TEXT, Column, names_of
 from agent.logic.serving.onnx.ultralytics_signature import picture_signature
-from agent.logic.serving.python_function_signature import kinds_of, value_types_of
+from agent.logic.serving.python_function_signature import formats_of, kinds_of, value_types_of
 
 SENTENCE = "An atoll is a ring of coral islands."
 QUESTION = "What is an atoll?"
@@ -37,6 +37,11 @@ _FIELDS: Mapping[str, Any] = {
 }
 """Values for the fields of Hugging Face's tasks."""
 _PLAIN_VALUES: Mapping[str, Any] = {"int": 1, "float": 1.5, "bool": True, "str": SENTENCE}
+_FORMATTED_VALUES: Mapping[str, Any] = {
+    "table": [{"a": 1, "b": 2}, {"a": 3, "b": 4}],
+    "date": "2024-12-31",
+    "date-time": "2024-12-31T12:00:00",
+}
 _UNTYPED_VALUES: tuple[Any, ...] = ([1, 2], SENTENCE, 1, {})
 """For parameters of code without a telling annotation."""
 
@@ -100,6 +105,15 @@ def example_requests(signature: Signature) -> list[ExampleRequest]:
     return [request for index, request in enumerate(requests) if request not in requests[:index]]
 
 
+def has_guessed_content(signature: Signature) -> bool:
+    """Whether a user's code needs a text or a table. Nothing tells what the text must say, or the table's columns."""
+    if signature.platform != PYTHON or "task" in dict(signature.notes):
+        return False
+    kinds, formats = kinds_of(signature), formats_of(signature)
+    required = kinds.inputs.keys() - kinds.optional
+    return any(kinds.inputs[name] == "text" or formats.get(name) == "table" for name in required)
+
+
 def _requests(signature: Signature) -> list[ExampleRequest]:
     if signature.platform == LANGUAGE:
         return _language_requests(signature)
@@ -158,7 +172,8 @@ def _value(signature: Signature, spec: TensorSpec, text: str, untyped: Any) -> A
         return Upload("text.txt", SENTENCE.encode())
     if kind == "text":
         return known if isinstance(known := _FIELDS.get(spec.name), str) else text
-    return _FIELDS.get(spec.name) or _json_value(value_types_of(signature).get(spec.name, ""), untyped)
+    formatted = _FORMATTED_VALUES.get(formats_of(signature).get(spec.name, ""))
+    return formatted or _FIELDS.get(spec.name) or _json_value(value_types_of(signature).get(spec.name, ""), untyped)
 
 
 def _json_value(written: str, untyped: Any) -> Any:

@@ -34,6 +34,8 @@ LISTS = "lists"
 """The note with ``Kinds.lists``."""
 VALUE_TYPES = "value_types"
 """The note that ``value_types_of`` reads."""
+FORMATS = "formats"
+"""The note that ``formats_of`` reads."""
 LIST_LENGTH_MAX = 1000
 """The gateway converts a list in one go, and a form can hardly have more fields."""
 METADATA_BYTES_MAX = 65_536
@@ -46,6 +48,12 @@ _BY_CLASS: Mapping[tuple[str, str], Kind] = {
     ("builtins", "str"): "text",
     ("builtins", "bytes"): "file",
 }
+_FORMATS: Mapping[tuple[str, str], str] = {
+    ("pandas", "DataFrame"): "table",
+    ("datetime", "date"): "date",
+    ("datetime", "datetime"): "date-time",
+}
+"""By package and class."""
 _DATATYPES = {
     "bool": "BOOL",
     "str": "BYTES",
@@ -111,7 +119,16 @@ def kinds_of(signature: Signature) -> Kinds:
 
 def value_types_of(signature: Signature) -> dict[str, str]:
     """Return the types of the JSON inputs that take plain values; ``float?[]`` stands for ``list[float | None]``."""
-    found = _parsed(dict(signature.notes).get(VALUE_TYPES))
+    return _read_texts(signature, VALUE_TYPES)
+
+
+def formats_of(signature: Signature) -> dict[str, str]:
+    """Return the JSON inputs that stand for a ``table``, a ``date`` or a ``date-time``."""
+    return _read_texts(signature, FORMATS)
+
+
+def _read_texts(signature: Signature, note: str) -> dict[str, str]:
+    found = _parsed(dict(signature.notes).get(note))
     return {name: str(written) for name, written in found.items()} if isinstance(found, dict) else {}
 
 
@@ -195,7 +212,7 @@ def read_signature(answer: Callable[..., Any], name: str, version: str) -> CodeS
         notes["streams"] = "true"
     if optional:
         notes["optional"] = _json(optional)
-    notes |= _value_types_note(found.parameters[name] for name in kinds if kinds[name] == "json")
+    notes |= _json_notes([found.parameters[name] for name in kinds if kinds[name] == "json"])
     signature = Signature(
         name, version, tuple(inputs), tuple(spec for spec, _ in outputs), notes=tuple(notes.items()), platform=PYTHON
     )
@@ -273,9 +290,17 @@ def _json_type(annotation: Any) -> type | None:
     return next((kind for kind in (bool, int, float, list, dict) if kind is plain), None)
 
 
-def _value_types_note(parameters: Iterable[inspect.Parameter]) -> dict[str, str]:
-    found = {parameter.name: written for parameter in parameters if (written := _value_type(parameter.annotation))}
-    return {VALUE_TYPES: _json(found)} if found else {}
+def _json_notes(parameters: Sequence[inspect.Parameter]) -> dict[str, str]:
+    notes = {}
+    for note, write in ((VALUE_TYPES, _value_type), (FORMATS, _format)):
+        if found := {parameter.name: written for parameter in parameters if (written := write(parameter.annotation))}:
+            notes[note] = _json(found)
+    return notes
+
+
+def _format(annotation: Any) -> str:
+    plain = plain_annotation(annotation)
+    return _FORMATS.get((plain.__module__.partition(".")[0], plain.__name__), "") if inspect.isclass(plain) else ""
 
 
 def _value_type(annotation: Any) -> str:

@@ -98,3 +98,34 @@ async def test_a_lost_site_needs_attention_and_is_not_counted(sites, browser, tm
     await shows(browser, "Model double")
     assert "healthy" not in (await texts(browser, ".verdict"))[0]
     await check_layout(browser, tmp_path / "lost.png")
+
+
+async def test_models_shows_the_same_share_of_errors(sites, browser):
+    kiel = sites[0]
+    (kiel.folder / "broken.py").write_text("def answer(x: int):\n    raise RuntimeError('broken')\n")
+    kiel.cli("model", "push", str(kiel.folder / "broken.py"), "--name", "broken", "--no-check", "--sites", "kiel")
+    async with aiohttp.ClientSession() as http:
+        while (await http.get(f"http://{kiel.http}/v2/models/broken/ready")).status != 200:  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+        for body, status in [({"y": 1}, 400)] * 2 + [({"x": 1}, 500)] * 3:
+            async with http.post(f"http://{kiel.http}/v2/models/broken/ask", json=body) as response:
+                assert response.status == status
+    for link, cells in ((".brand", "td[data-title=Errors]"), ("nav a[href='#/models']", ".models-table td")):
+        await browser.click(link)
+        await browser.until(f"[...document.querySelectorAll('{cells}')].some((cell) => cell.innerText === '60 %')")
+
+
+async def test_an_ended_session_is_no_problem_of_the_quotas(browser):
+    script = """(async () => {
+      const { watchLimits } = await import(new URL('limits.js', document.querySelector('script[type=module]').src));
+      const [shown, real] = [[], fetch];
+      for (const status of [401, 500]) {
+        const refuse = async () => Response.json({ error: { what: 'refused' } }, { status });
+        window.fetch = (url, ...rest) => (`${url}`.includes('1/limits') ? refuse : real)(url, ...rest);
+        const watch = watchLimits('', () => shown.push(status));
+        await watch.refresh().finally(() => ((window.fetch = real), watch.stop()));
+      }
+      return shown;
+    })()"""
+    await shows(browser, "Overview")
+    assert await browser.run(script) == [500]

@@ -86,6 +86,7 @@ export function watchLimits(application, show, leastS = () => 0) {
       const { applications } = await request("GET", withQuery("/1/limits", { application }));
       if (mine === asked) show(applications, problemsText(applications));
     } catch (error) {
+      if (error.status === 401) return; // the page asks for a new sign-in, and this message would outlast it
       if (mine === asked) show([], error.status === 404 ? "" : explanation(error)); // 404: it has no limits
     }
   }

@@ -11,14 +11,14 @@ import { lineChart, sparkline } from "./plots.js";
 import { progress, rolloutPanel } from "./rollouts.js";
 import { legend, siteMap } from "./site_map.js";
 
-/** @typedef {{name: string, versions: Api.VersionLine[], shown?: Api.VersionLine, others?: object, letters?: string, trouble?: number, figures?: Api.RequestTotals}} Model */
+/** @typedef {{name: string, versions: Api.VersionLine[], shown?: Api.VersionLine, others?: object, letters?: string, trouble?: number, figures?: Api.RequestTotals & {errorShare: number}}} Model */
 /** @typedef {Api.ModelOverview & {grouped: Model[], isPart: boolean}} Overview */
 /** @typedef {Api.SiteWithMetrics & {version: string, isCode: boolean, rate: number, errors: number, p99: number}} Place */
 
 const DEPLOY = "-deploy"; // no model can have this name; -deploy:NAME fills in a name
 const ROWS = 60;
 const LINES = 8;
-const COUNTED = "Requests/s: the last minute. Errors and p99: the last five minutes. Only requests that have reached the model count, up to 20 s later than in the overview.";
+const COUNTED = "Requests/s: the last minute. The rest: the last five minutes. Only requests that have reached the model count, up to 20 s later than in the overview.";
 const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline", transformers: "transformers", library: "library for tables" };
 const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", failing: "bad", refused: "bad" };
 
@@ -33,16 +33,18 @@ export const mount = (root, site) => mountItems(root, site, showAll, (place, _, 
 const ORDERS = {
   busy: (one) => [-one.figures.requests, one.name],
   name: (one) => [0, one.name],
-  trouble: (one) => [-one.trouble - 1000 * (one.figures.errors / (one.figures.requests || 1)), one.name],
+  trouble: (one) => [-one.trouble - 1000 * (one.figures.errorShare ?? 0), one.name],
 };
 /** @param {Model} one */
-const isInTrouble = (one) => one.trouble > 0 || one.figures.errors > 0;
+const isInTrouble = (one) => one.trouble > 0 || one.figures.errorShare > 0;
 
 /** @param {Site} site */
 function showAll(place, site) {
   /** @type {[Overview, Partial<Api.FleetRequests>, string, string, number]} */
   let [told, asked, order, found, count] = [null, null, "busy", "", ROWS];
   let shown = []; // names
+  /** @type {Map<string, Api.RecentTraffic>} */
+  let traffic = new Map();
   const find = element("input", { type: "search", placeholder: "Find a model", "aria-label": "Find a model" });
   const summary = element("p", { class: "hint", role: "status" });
   const rollouts = element("section", { class: "panel", hidden: true });
@@ -61,7 +63,7 @@ function showAll(place, site) {
   const more = element("button", { type: "button", hidden: true, onclick: () => ((count += ROWS), draw(true)) });
   const deploy = element("span", { class: "actions for-admins" }, element("a", { class: "button", href: `#/models/${DEPLOY}` }, "Deploy a model"));
   const orders = [["busy", "Busiest"], ["name", "Name"], ["trouble", "In trouble"], ["rollouts", "Rollouts"]];
-  const counted = element("p", { class: "hint counted", hidden: true }, `${COUNTED} The p99 is that of the slowest site.`);
+  const counted = element("p", { class: "hint counted", hidden: true }, `${COUNTED} Errors, however, are the share of 5xx in all requests, as in the overview. The p99 is that of the slowest site.`);
   const list = element("section", { class: "panel" }, key, element("div", { class: "scrolling", tabindex: "0", role: "region", "aria-label": "Models" }, all), nothing, more, counted);
   place.append(element("div", { class: "bar" }, find, choice("Show", orders, order, (one) => ((order = one), draw(true))), summary, deploy), list, rollouts);
   find.addEventListener("input", () => {
@@ -79,7 +81,7 @@ function showAll(place, site) {
     const under = told.rollouts.filter((one) => one.model.toLowerCase().includes(found));
     setChildren(rollouts, under.length ? under.map(rolloutLine) : [element("p", { class: "empty" }, "No rollout is under way.")]);
     const models = new Map(told.grouped.filter((one) => one.name.toLowerCase().includes(found)).map((one) => [one.name, one]));
-    for (const one of models.values()) one.figures = sums(one, asked);
+    for (const one of models.values()) one.figures = sums(one, asked, traffic.get(one.name));
     const value = ORDERS[order] ?? ORDERS.busy;
     const sorted = [...models.values()]
       .filter((one) => order !== "trouble" || isInTrouble(one))
@@ -143,10 +145,10 @@ function showAll(place, site) {
         const now = one.letters + Object.values(one.others);
         if (drawn !== now) where.replaceChildren(siteMap(one.letters, told.sites, one.name, one.others));
         drawn = now;
-        const { requests, per_s, errors, p99_ms } = one.figures;
+        const { requests, per_s, errorShare, p99_ms } = one.figures;
         setText(cells[0], requests ? number(per_s) : "–");
-        setText(cells[1], requests ? percent(errors / requests) : "–");
-        cells[1].classList.toggle("problem", errors > 0);
+        setText(cells[1], percent(errorShare));
+        cells[1].classList.toggle("problem", errorShare > 0);
         setText(cells[2], p99_ms ? number(p99_ms, "ms") : "–");
       },
     };
@@ -172,11 +174,15 @@ function showAll(place, site) {
     asked = answer ?? asked ?? { models: {} };
     draw(isFirst);
   });
+  const stopTraffic = site.follow("/data/traffic", (/** @type {Api.FleetTraffic} */ answer) => {
+    traffic = new Map(Object.entries(answer?.models ?? {}));
+    draw(false);
+  });
   const stopWidth = siteMap.onChange(() => draw(true));
   const stopGpus = showGpus(place, site);
   const shortages = shortagePanel(site);
   list.before(shortages.element);
-  return () => (stop(), stopRequests(), stopWidth(), stopGpus(), shortages.stop());
+  return () => (stop(), stopRequests(), stopTraffic(), stopWidth(), stopGpus(), shortages.stop());
 }
 
 /**
@@ -234,8 +240,9 @@ export function grouped(versions) {
 /**
  * @param {Model} model
  * @param {Partial<Api.FleetRequests>} asked
+ * @param {Api.RecentTraffic} [traffic] the overview's figures, which a site reports only for its busiest models
  */
-function sums(model, asked) {
+function sums(model, asked, traffic) {
   const total = { requests: 0, per_s: 0, errors: 0, p99_ms: 0 };
   for (const one of model.versions) {
     const figures = asked.models[`${one.name}:${one.version}`];
@@ -245,7 +252,8 @@ function sums(model, asked) {
     total.errors += figures.errors;
     total.p99_ms = Math.max(total.p99_ms, figures.p99_ms);
   }
-  return total;
+  const { failed, requests } = traffic?.total.requests ? traffic.total : { failed: total.errors, requests: total.requests };
+  return { ...total, errorShare: requests ? failed / requests : null };
 }
 
 // --- one model ---------------------------------------------------------------------------------
@@ -269,7 +277,7 @@ function showModel(place, site, name) {
       { title: "State", value: (row) => row.state, show: (row) => state(row) },
       { title: "Device", value: (row) => row.device ?? "", show: (row) => device(row) },
       { title: "Requests/s", numeric: true, value: (row) => row.rate, show: (row) => withLine(row, "requests_by_sample", row.is_silent ? "not told" : number(row.rate)) },
-      { title: "Errors", numeric: true, value: (row) => row.errors, show: (row) => percent(row.errors) },
+      { title: "Failed runs", numeric: true, value: (row) => row.errors, show: (row) => percent(row.errors) },
       { title: "p99", numeric: true, value: (row) => row.p99, show: (row) => (row.p99 ? number(row.p99, "ms") : "–") },
     ],
   });
