@@ -22,7 +22,7 @@ from agent.cli.shared.passphrase import new_passphrase
 from agent.cli.shared.site_queries import read_status
 from agent.cli.shared.site_questions import SiteAsker
 from agent.cli.site.location_prompts import REGION, host_as_name
-from agent.cli.site.reload_and_restart import restart
+from agent.cli.site.reload_and_restart import restart_with_present_file
 from agent.cli.trust.site_moves import move
 from agent.config.read import parse
 from agent.drivers.system import keystore
@@ -167,4 +167,4 @@ class SiteOpening:
                     mend="remove what it waits for, and run the command again",
                 )
         if asker.ask(RELOAD, NOTHING).needs_restart:
-            restart(argparse.Namespace(**urgent, site=None))
+            restart_with_present_file(argparse.Namespace(**urgent, site=None))

@@ -38,8 +38,13 @@ def reload(args: argparse.Namespace) -> int:
 
 def restart(args: argparse.Namespace) -> int:
     """Restart a site, and wait until it is back."""
-    began = monotonic_s()
     _refresh_local_site(args)
+    return restart_with_present_file(args)
+
+
+def restart_with_present_file(args: argparse.Namespace) -> int:
+    """As ``restart``, for a caller that has written the settings of a site of ``atoll serve``, and holds its lock."""
+    began = monotonic_s()
     former = _ask(args, RESTART, RESTART.arguments(force=args.force, now=args.now)).boot_epoch
     report = _wait_until_back(args, former)
     took_s = monotonic_s() - began

@@ -49,7 +49,8 @@ def test_a_name_in_another_letter_case_gets_the_exact_name(sites: tuple[Daemon, 
 
 
 def test_a_push_under_a_name_in_another_letter_case_names_the_existing_model(sites: tuple[Daemon, Daemon]) -> None:
-    done = sites[0].cli("model", "push", str(sites[0].folder / "missing.onnx"), "--name", "Magika", ok=False)
+    (file := sites[0].folder / "unpublishable.onnx").write_text("not a model")
+    done = sites[0].cli("model", "push", str(file), "--name", "Magika", ok=False)
     assert "--name magika" in done.stderr
 
 
