@@ -140,6 +140,10 @@ def advice(error: str) -> str:
 
 _ADVICE: Final = (
     (
+        r"byte limit for embedded initializer",
+        "one tensor may have 2 GiB, also in external data: split it in the export, or store it with fewer bits",
+    ),
+    (
         r"^(seq|map|optional)\(",
         "let the graph begin and end with tensors: SplitToSequence and ConcatFromSequence convert them inside it",
     ),

@@ -34,7 +34,7 @@ def test_no_weights_are_fetched_that_cannot_be_converted_here(tmp_path, monkeypa
         (CONVERTED, {"m-671B-Q4_K_M.gguf": 400}, {}, False),
         (CONVERTED, {"m.Q8_0.gguf": 700}, {}, False),
         (CONVERTED, {"F16-00001-of-00002.gguf": 1, "F16-00002-of-00002.gguf": 275}, {}, False),
-        (AS_IS, {f"m-{at:05}-of-00064.gguf": 1 for at in range(64)}, {}, False),
+        (AS_IS, {f"m-{at:05}-of-00240.gguf": 1 for at in range(240)}, {}, False),
         (AS_IS, {"m.onnx": 1, "m.onnx_data": 274}, {}, True),
         (AS_IS, {"m.onnx": 1, "m.onnx_data": 275}, {}, False),
         (AS_IS, {"m.onnx": 3}, {}, False),
