@@ -58,7 +58,7 @@ def serve(
     *,
     port: int | None = None,
     refresh: bool = False,
-    timeout_s: float | None = None,
+    timeout_s: float | None = 600.0,
     quiet: bool = False,
     **options: Any,
 ) -> LocalClient:
@@ -69,7 +69,7 @@ def serve(
         name: by default that of its file, or of its class in lower case.
         port: for HTTP; by default 8000, or a free one.
         refresh: download and convert a file again, although an earlier start has done so.
-        timeout_s: how long loading the model may take; by default, until 10 minutes pass without progress.
+        timeout_s: how long loading the model may take; None: until 10 minutes pass without progress.
         quiet: show no progress.
         options: those of ``Client.push``, such as ``rows`` or ``example``.
     """
