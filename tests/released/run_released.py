@@ -103,6 +103,20 @@ def follow_moved_modules(tree: Path) -> None:
         file.write_text(text)
 
 
+def follow_model_digests(tree: Path) -> None:
+    """Let the release's stand-in for the control process name a model's file to a worker by its blob digest."""
+    module = "agent.logic.distribution.manifest"
+    source = tree / f"{module.replace('.', '/')}.py"
+    if not (source.exists() and "def digest_of_data" in source.read_text()):
+        return  # an older program, chosen with --program
+    for file in (tree / "tests/process").rglob("*.py"):
+        text = file.read_text()
+        if "LoadModel(" in text:
+            text = re.sub(r"hashlib\.sha256\((content|bundle|model)\)\.digest\(\)", r"digest_of_data(\1)", text)
+            text = text.replace("import hashlib\n", f"import hashlib\nfrom {module} import digest_of_data\n", 1)
+            file.write_text(text)
+
+
 def follow_moved_imports(tree: Path) -> None:
     """Let the release's tests import each moved function from the module that has it in the program."""
     for former, present in MOVED_IMPORTS.items():
@@ -141,6 +155,7 @@ def build_tree(release: str, program: Path, tree: Path) -> None:
         shutil.copytree(program / name, tree / name)
     follow_moved_modules(tree)
     follow_moved_imports(tree)
+    follow_model_digests(tree)
     follow_renamed_classes(tree)
     compileall.compile_dir(tree / "agent", quiet=1)
     for name in (".cache", ".venv"):

@@ -78,7 +78,7 @@ def test_an_onnx_model_is_pushed_and_served(site):
         ("train", ["dataset", "describe", "patients"]),
         ("video", ["source", "try", "door"]),
         ("audio", ["model", "push", "serve.py", "--name", "code"]),
-        ("language", ["model", "push", ROOT / "agent/cli/doctor/gpu/models/text.gguf", "--name", "text", "--convert"]),
+        ("llama", ["model", "push", ROOT / "agent/cli/doctor/gpu/models/text.gguf", "--name", "text", "--convert"]),
     ],
 )
 def test_what_lacks_an_extra_names_its_command(site, extra, words):
@@ -91,8 +91,10 @@ def test_what_lacks_an_extra_names_its_command(site, extra, words):
 
 
 def test_the_site_checks_the_key_and_the_jurisdictions_before_the_file_is_opened(site):
+    (unreadable := site.folder / "unreadable.onnx").write_text("reading this file would end the push")
+
     def refusal(*options):
-        return site.cli("model", "push", "missing.onnx", "--name", "m", *options, ok=False).stderr
+        return site.cli("model", "push", str(unreadable), "--name", "m", *options, ok=False).stderr
 
     key = str(site.folder / "other.key")
     public = site.json("admin", "key", "--out", key)["public"]
