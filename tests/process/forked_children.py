@@ -27,7 +27,7 @@ MODULES = (
     "agent.gateway.__main__",
     "agent.workers.onnx.model_worker",
     "agent.workers.training.fork_server",
-    "agent.workers.training.trainer",
+    "agent.workers.training.trainer_process",
     "agent.workers.accuracy.measurement",
     "agent.workers.aggregation.aggregation",
     "agent.workers.data.dataset_summary",

@@ -158,7 +158,7 @@ DENIED: Mapping[str, tuple[int, int]] = {
 """chmod, chown, xattr, utime and watches are denied because Landlock does not protect metadata; System V queues
 and semaphores because their ids can be guessed; priorities because a process could lower those of its user's
 other processes; ``setsid`` because a new session may get a share of the CPU of its own
-(``agent.workers.training.trainer.NICENESS``)."""
+(``agent.workers.training.trainer_process.NICENESS``)."""
 
 UNCOUNTED: Mapping[str, tuple[int, int]] = {
     "memfd_create": (319, 279),

@@ -48,7 +48,7 @@ caller."""
 Run = Callable[[BlockingChannel, ForkRequest], None]
 """Main function of a worker: confines the process and serves the channel until it closes."""
 _MODULES = {
-    "trainer": "agent.workers.training.trainer",
+    "trainer": "agent.workers.training.trainer_process",
     "aggregation": "agent.workers.aggregation.aggregation",
     "gate": "agent.workers.privacy_filter.filter_process",
 }

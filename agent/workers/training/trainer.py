@@ -1,8 +1,7 @@
-"""The trainer: a confined process for one job, which stays warm between rounds.
+"""The trainer: answers the requests for one job, one by one, in a process that stays warm between rounds.
 
-The fork server starts it with PyTorch imported. It confines itself to reading the dataset and writing the job's folder
-(``agent.workers.sandbox.sandbox``), reads the data, gives up the access to a data file, and then runs the job's code
-(``agent.workers.training.job_code``) or recipe. Requests are handled one by one.
+It reads the data, and then runs the job's code (``agent.workers.training.job_code``) or recipe.
+``agent.workers.training.trainer_process`` sets the process up.
 
 A job's own code may do anything in this process. So the control process checks and limits it
 (``agent.drivers.training.trainer_client``).
@@ -11,8 +10,6 @@ A job's own code may do anything in this process. So the control process checks 
 import json
 import mmap
 import os
-import shutil
-import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
@@ -24,14 +21,10 @@ import torch
 from torch import distributed, nn
 from torch.nn.parameter import is_lazy
 
-from agent.drivers.datasets.data_format_detection import paths_read
-from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.drivers.system.feature_registry import load_part
-from agent.drivers.system.library_threads import POOL_VARIABLES, with_stacks
 from agent.drivers.system.training_extensions import load_recipes
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
-from agent.logic.hardware.visible_gpus import training_gpus
 from agent.logic.training.built_in_metrics import all_metrics
 from agent.logic.training.code_report_filter import (
     BASE_DIFFERS,
@@ -48,8 +41,6 @@ from agent.logic.training.code_report_filter import (
 from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.logic.training.safetensors_header import parse_tensor_file
 from agent.logic.training.trainer_messages import (
-    FROM_TRAINER,
-    TO_TRAINER,
     AttemptFailed,
     CheckReply,
     CheckRequest,
@@ -57,7 +48,6 @@ from agent.logic.training.trainer_messages import (
     EvaluateReply,
     EvaluateRequest,
     ExportRequest,
-    ForkRequest,
     InitialiseRequest,
     InputOrderReply,
     InputOrderRequest,
@@ -76,7 +66,6 @@ from agent.logic.training.trainer_messages import (
     RowDryRunRequest,
     ServeRequest,
     ShardRequest,
-    TrainerReady,
     TrainProgress,
     TrainReply,
     TrainRequest,
@@ -88,35 +77,26 @@ from agent.wire.data_minimum import NO_MINIMUM
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo
 from agent.wire.internal.collected_data import TaughtAlarm
 from agent.wire.mesh_calls import MetricCounts
-from agent.workers.aggregation.parameter_files import FILE_BYTES_MAX, Parameters, check_finite, mapped, read, write
-from agent.workers.aggregation.training_request_loop import serve_requests
-from agent.workers.bundles.package_path import add_packages
+from agent.workers.aggregation.parameter_files import Parameters, check_finite, mapped, read, write
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
 from agent.workers.data.persons import count_units, require_minimum
 from agent.workers.data.samples import count_samples
-from agent.workers.runtime.control_channel import TEXT_CHARS_MAX
-from agent.workers.sandbox.device_opening import OpenDevices
 from agent.workers.sandbox.freed_memory_wiping import overwritten
-from agent.workers.sandbox.gpu_files import character_devices, gpu_devices, named_gpu_devices
-from agent.workers.sandbox.host_network import INFINIBAND, NCCL_READS, SHARED_MEMORY
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
-from agent.workers.sandbox.sandbox import confine, confine_further
-from agent.workers.sandbox.system_call_filter import DENIED, UNCOUNTED
-from agent.workers.training import checkpoints, gpu_start, scaffold
+from agent.workers.training import checkpoints, scaffold
 from agent.workers.training.answers.answer_numbers import unpacked
 from agent.workers.training.answers.predict_evaluation import evaluate_with_predict
 from agent.workers.training.answers.verdict import Judge, names_to_check
 from agent.workers.training.bad_rows import require_good_rows
 from agent.workers.training.base_model import BaseModel
 from agent.workers.training.data_parallel import Processes
-from agent.workers.training.dataloader_patch import load_without_workers
 from agent.workers.training.default_loop import check_complete, device_of, evaluate, train_locally
 from agent.workers.training.export import call, export_checked
 from agent.workers.training.export_check import ExportCheck
 from agent.workers.training.exporter import Exporter
 from agent.workers.training.fedprox import proximal_term
-from agent.workers.training.hugging_face.base_files import link_weights, write_vocabularies
+from agent.workers.training.hugging_face.base_files import write_vocabularies
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained, published_kind, transformers_model
 from agent.workers.training.hugging_face.publishing import check_publishable, check_published
 from agent.workers.training.job_code import JobCode, site_arguments, takes_table
@@ -141,14 +121,9 @@ from agent.workers.training.state_dicts import (
 )
 from agent.workers.training.taught_alarms import read_alarms, with_alarms
 from agent.workers.training.tensors_kept_between_rounds import KeptTensors
-from agent.workers.training.torch_distributed_setup import join_hosts, prepare_rank
 
 ROUNDS_MAX = 10_000
 """As ``Job.rounds``."""
-NICENESS = 10
-"""Serving and gossip have priority when the CPU is busy. It counts only among processes of one session where Linux
-divides CPU time by session (sched(7), "The autogroup feature"), so no process of a site starts one.
-"""
 SINGLE_PROCESS = Rank()
 PROGRESS_EVERY_S = 1.0
 """Interval of progress reports, seconds; far below any time-out."""
@@ -180,7 +155,7 @@ class Trainer:
         """
         self._folder, self._on_progress, self._seal, self._threads = (folder, on_progress, seal, threads)
         self._rank, self._is_first = rank, rank.number == 0
-        self._source = _source_folder(folder, rank)
+        self._source = source_folder(folder, rank)
         self._reported_at = 0.0
         self._job: Job | None = None
         self._bundle: CodeBundle | None = None
@@ -856,29 +831,9 @@ def _base(descriptor: int, *, is_folder: bool) -> BaseModel:
         raise AttemptFailed(what, why=str(error), summary=BASE_DIFFERS) from None
 
 
-def _source_folder(folder: Path, rank: Rank) -> Path:
+def source_folder(folder: Path, rank: Rank) -> Path:
     """Processes on different hosts may have the same id."""
     return folder / f"{CODE_PREFIX}{os.getpid() if rank.network == 'private' else f'rank{rank.number}'}"
-
-
-def _join_others(wanted: ForkRequest, channel: int) -> tuple[Rank, Sequence[Path] | None]:
-    """Join the processes that train the same model; return this one's place, and its GPU's files if it gets one."""
-    rank, folder = wanted.rank, Path(wanted.folder)
-    if rank.network != "private":
-        if count := gpu_start.provided_gpus():
-            rank = replace(rank, local=rank.local % count)
-        if rank.processes > 1:
-            join_hosts(rank, folder)
-        return rank, gpu_devices() if count else None
-    # Each of several processes has a GPU of its own, and sees all of them, as with torchrun.
-    gpus = training_gpus(os.environ.get("CUDA_VISIBLE_DEVICES"), wanted.gpu, rank.processes)
-    os.environ.update(CUDA_DEVICE_ORDER="PCI_BUS_ID", CUDA_VISIBLE_DEVICES=",".join(gpus) or "-1")
-    if rank.processes > 1:
-        prepare_rank(rank, channel)
-    for old in folder.glob(f"{CODE_PREFIX}*"):
-        if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
-            shutil.rmtree(old, ignore_errors=True)
-    return rank, [path for gpu in gpus for path in named_gpu_devices(gpu)] if gpus else None
 
 
 def _find_optional_recipe(job: Job) -> RecipeTraining | None:
@@ -887,92 +842,3 @@ def _find_optional_recipe(job: Job) -> RecipeTraining | None:
     if name not in OPTIONAL_RECIPES:
         raise AttemptFailed(describe_missing_recipe(name), summary=describe_missing_recipe(name))
     return OPTIONAL_RECIPES[name]
-
-
-def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
-    """Confine the process, then serve ``channel`` until it closes; called after the fork."""
-    os.nice(NICENESS)
-    os.environ |= dict.fromkeys(("OMP_NUM_THREADS", *POOL_VARIABLES), str(wanted.threads))
-    folder, datasets = Path(wanted.folder), [Path(path) for path in (wanted.dataset, wanted.samples) if path]
-    rank, gpu_files = _join_others(wanted, channel.fileno())
-    device = f"cuda:{rank.local}"
-    opened = _open_gpu(wanted, rank, device, gpu_files)
-    packages = (Path(wanted.packages),) if wanted.packages else ()
-    for package_folder in packages:
-        add_packages(package_folder)
-    base = (Path(wanted.base),) if wanted.base else ()
-    source = _make_source_folder(folder, rank, base)
-    readable, writable, devices = [*packages, *base, *opened.read], [folder], [*opened.files]
-    has_network = rank.processes > 1 and rank.network != "sealed"
-    has_nccl = has_network and rank.network == "open"
-    if has_nccl:
-        readable += _existing(NCCL_READS)
-        writable += _existing([SHARED_MEMORY])
-        devices += character_devices([INFINIBAND])
-    sandbox = confine(
-        read=(*(path for dataset in datasets for path in paths_read(dataset)), *readable),
-        write=writable,
-        devices=devices,
-        memory_bytes=with_stacks(wanted.memory_bytes, wanted.threads),
-        file_bytes_max=wanted.file_bytes or FILE_BYTES_MAX,
-        denied={**DENIED, **UNCOUNTED},
-        has_own_network=has_network,
-        may_narrow=wanted.has_code,
-        has_nccl=has_nccl,
-    )
-    if rank.processes > 1 and rank.network == "sealed":
-        distributed.barrier()  # no rank runs the job's code while another one can still make connections
-
-    opened.check()
-    if passed_over := opened.failures.get(device, "")[:TEXT_CHARS_MAX]:
-        gpu_start.hide_gpu()
-        print(f"warning: this site's GPU is not used: {passed_over}")  # noqa: T201 - into the job's log
-
-    def seal(images: Sequence[Path]) -> None:
-        """Close a data file to the job's code, which then sees only the table."""
-        folders = [dataset for dataset in datasets if dataset.is_dir()]
-        gap = confine_further(
-            read=(*folders, *images, *readable),
-            write=writable,
-            devices=devices,
-            has_own_network=has_network,
-            has_nccl=has_nccl,
-        )
-        if gap:
-            raise AttemptFailed("own code of jobs is not run at this site", why=f"it cannot be confined: {gap}")
-
-    os.chdir(source)
-    sys.path.insert(0, str(source))
-    load_without_workers()
-    torch.set_num_threads(1)  # others that ran before ``seal`` would keep their access to files
-    used = device if opened.files and not passed_over else "cpu"
-    channel.send(FROM_TRAINER.pack(TrainerReady(f"torch {torch.__version__}", sandbox, used, passed_over)))
-    trainer = Trainer(folder, lambda progress: channel.send(FROM_TRAINER.pack(progress)), seal, wanted.threads, rank)
-    serve_requests(channel, TO_TRAINER, FROM_TRAINER, trainer.answer)
-
-
-def _open_gpu(wanted: ForkRequest, rank: Rank, device: str, gpu_files: Sequence[Path] | None) -> OpenDevices:
-    """Open this rank's GPU, if it has one, or note why it lacks the one that it should have."""
-    opened = OpenDevices(gpu_start.__name__, wanted.device)
-    if gpu_files is not None:
-        opened.open(device, gpu_files)
-    elif wanted.gpu >= 0 and rank.network == "private":
-        opened.failures[device] = (
-            f"the job needs {rank.processes} GPU(s) from training.gpu = {wanted.gpu} on, which the agent's"
-            " CUDA_VISIBLE_DEVICES lacks; change one of them"
-        )
-    return opened
-
-
-def _make_source_folder(folder: Path, rank: Rank, bases: Sequence[Path]) -> Path:
-    """Make a new folder for the job's code, with links to the weights of its base model."""
-    source = _source_folder(folder, rank)
-    shutil.rmtree(source, ignore_errors=True)
-    source.mkdir()
-    for base in bases:
-        link_weights(source, base)
-    return source
-
-
-def _existing(paths: Iterable[str | Path]) -> list[Path]:
-    return [path for path in map(Path, paths) if path.exists()]

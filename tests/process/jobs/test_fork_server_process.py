@@ -64,7 +64,7 @@ async def until_gone(pid: int) -> None:
 async def test_trainers_of_two_jobs_are_forked_by_one_process_and_see_nothing_of_each_other(
     trainers: Trainers, tmp_path: Path
 ) -> None:
-    from agent.workers.training.trainer import NICENESS  # noqa: PLC0415 - imports PyTorch
+    from agent.workers.training.trainer_process import NICENESS  # noqa: PLC0415 - imports PyTorch
 
     folder = bars(tmp_path / "data", 600, 1)
     for job in (JOB, OTHER):

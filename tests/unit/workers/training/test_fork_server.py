@@ -48,7 +48,7 @@ def test_children_are_bounded(fork_server: ForkServer, monkeypatch: pytest.Monke
         fork_server.answer(ForkRequest("aggregation", "/nowhere"), [0, 1])
 
 
-@pytest.mark.parametrize("broken", ["agent.workers.training.trainer", "torch._dynamo"])
+@pytest.mark.parametrize("broken", ["agent.workers.training.trainer_process", "torch._dynamo"])
 @pytest.mark.parametrize("kind", [ImportError, OSError, AttributeError])
 def test_a_missing_or_half_installed_library_is_named_with_the_remedy(fork_server, monkeypatch, broken, kind):
     def import_module(name):
