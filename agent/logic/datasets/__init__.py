@@ -1,0 +1,1 @@
+"""Shared datasets: samples that are published to the cluster, and divided among the sites of a job."""
