@@ -17,7 +17,7 @@ def follow_category_types(table: Any, names: ModelNames) -> Any:
         return table
     reader = RowReader(names)
     labels = {column.name: label for label in table.columns if (column := reader.find_column(str(label)))}
-    candidates = [labels.get(name) for name, _ in names.category_candidates]
+    candidates = [labels.get(name) for name in names.category_candidates]
     if None in candidates:
         return table  # the site's error names the column
     listed = find_listed_columns(names)

@@ -5,15 +5,13 @@ import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 
 from agent.features.tables.workers.columns import TableColumn, class_name
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
-
-Candidates: TypeAlias = tuple[tuple[str, int | None], ...]
 
 DOUBT: Final = "WARNING: only"
 """Begins the remark that another column may have a list of numbers."""
@@ -118,19 +116,15 @@ def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn], r
     return found
 
 
-def list_category_candidates(booster: Any, names: Mapping[int, str], listed: Collection[int]) -> Candidates:
+def list_category_candidates(booster: Any, names: Mapping[int, str], listed: Collection[int]) -> tuple[str, ...]:
     """Return ``ModelNames.category_candidates``; the columns are given by their places."""
     if len(listed) != len(booster.pandas_categorical or ()) or not listed or not names.keys() >= {*listed}:
         return ()
     rivals = _find_rivals(booster, listed)
-    other_places, is_as_good = _find_other_places(booster, sorted(listed), rivals)
+    other_places, _ = _find_other_places(booster, sorted(listed), rivals)
     if not other_places:
         return ()
-    # Only a column with a highest value can get a row refused. Beside a better fit, such a row more likely has two new
-    # values. And without splits, a column's values show no wrong answer.
-    splits = booster.feature_importance()
-    highest = {at: last if is_as_good and splits[at] else None for at, last in rivals.items()} | dict.fromkeys(listed)
-    return tuple((column_name(names[at]), highest[at]) for at in sorted(highest.keys() & names.keys()))
+    return tuple(column_name(names[at]) for at in sorted({*rivals, *listed} & names.keys()))
 
 
 def _find_rivals(booster: Any, listed: Collection[int]) -> dict[int, int | None]:

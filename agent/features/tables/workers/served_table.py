@@ -7,7 +7,7 @@ from typing import Any, Final
 import numpy as np
 
 from agent.features.tables.workers.answer_form import write_labels
-from agent.features.tables.workers.booster_categories import Candidates, list_category_candidates
+from agent.features.tables.workers.booster_categories import list_category_candidates
 from agent.features.tables.workers.columns import INPUT
 from agent.features.tables.workers.layout import CATEGORY, Layout
 from agent.features.tables.workers.model_parts import is_kind, library_of, steps_of
@@ -66,7 +66,7 @@ class ServedTable:
         return form.write_outputs(Answers(np.empty((0, len(form.classes))), np.empty((0, form.width))))
 
 
-def _find_candidates(model: Any, layout: Layout) -> Candidates:
+def _find_candidates(model: Any, layout: Layout) -> tuple[str, ...]:
     """Sites of 0.5 refuse a layout with a new field, so these come from the model.
 
     The layout does not say whether the user has named the columns. So no row may be refused, and the highest values
@@ -83,4 +83,4 @@ def _find_candidates(model: Any, layout: Layout) -> Candidates:
     }
     listed = [at for at, column in enumerate(columns) if column.dtype == CATEGORY]
     booster = first if is_kind(first, "Booster") else first.booster_
-    return tuple((name, None) for name, _ in list_category_candidates(booster, names, listed))
+    return list_category_candidates(booster, names, listed)

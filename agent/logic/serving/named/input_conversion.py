@@ -35,7 +35,6 @@ from agent.logic.serving.named.answers import (
 from agent.logic.serving.named.columns import Columns, count_rows, pack_numbers, pack_texts, to_rows
 from agent.logic.serving.named.csv_rows import CSV, has_column, is_csv, is_uploaded_csv, read_csv, recode_csv
 from agent.logic.serving.named.model_names import IMAGE, NUMBER, TEXT, ModelNames, names_of
-from agent.logic.serving.named.open_categories import check_assignment
 from agent.logic.serving.named.rows import Row, RowReader
 from agent.logic.serving.named.text_steps import TEXT_CHARS_MAX
 from agent.logic.serving.named.written_cells import find_stated_notation
@@ -322,8 +321,6 @@ def check_rows(given: Given, names: ModelNames, signature: Signature) -> NamedIn
         cells = reader.read_single(given)
     if names.text_inputs:
         _check_texts(cells, names)
-    if names.category_candidates:
-        check_assignment(cells, names)
     return NamedInput(names, signature, cells, given, count)
 
 

@@ -184,8 +184,8 @@ class ModelNames:
     """The library's own labels are texts, even if they look like numbers."""
     mixes_rows: bool = False
     """The answer for a row depends on the other rows of its request, so a client must not divide a table."""
-    category_candidates: tuple[tuple[str, int | None], ...] = ()
-    """See ``open_categories``: the columns that may have lists, in order, with their highest values if known."""
+    category_candidates: tuple[str, ...] = ()
+    """See ``open_categories``: the columns that may have lists, in order."""
 
     @cached_property
     def fields(self) -> list[tuple[tuple[str, ...], str, tuple[str, ...]]]:
@@ -319,10 +319,7 @@ def read_names(note: str) -> ModelNames | None:
             keeps_digits=bool(found.get("keeps_digits")),
             has_text_labels=bool(found.get("has_text_labels")),
             mixes_rows=bool(found.get("mixes_rows")),
-            category_candidates=tuple(
-                (str(name), None if highest is None else int(highest))
-                for name, highest in found.get("category_candidates", ())
-            ),
+            category_candidates=tuple(map(str, found.get("category_candidates", ()))),
         )
         return names if _is_consistent(names) else None
     except (AttributeError, LookupError, TypeError, ValueError, zlib.error):
@@ -404,7 +401,7 @@ def _is_consistent(names: ModelNames) -> bool:
     has_sources = all(entry.path for entry in names.entries) and all(source for _, _, source in names.fields)
     does_argument_fit = not names.argument or len(names.columns) == 1
     coded = {column.name for column in names.columns if column.type in (NUMBER, CLASS)}
-    do_columns_fit = _do_terms_fit_columns(names) and all(name in coded for name, _ in names.category_candidates)
+    do_columns_fit = _do_terms_fit_columns(names) and all(name in coded for name in names.category_candidates)
     return has_known_types and do_columns_fit and has_terms_or_code and has_sources and does_argument_fit
 
 

@@ -45,14 +45,10 @@ def test_two_tables_give_the_same_file_and_each_gets_its_own_answers(options):
         assert ask_as_client(served, rows) == pytest.approx(model.predict(rows), rel=1e-5)
 
 
-def test_only_a_row_that_contradicts_the_push_in_two_cells_is_refused():
+def test_a_row_with_two_new_values_is_answered_although_it_fits_the_other_table():
     model = fit(PLAIN)
-    served = push(model)
-    with pytest.raises(UsageError, match=r"1,2,3,4,5 seem to belong to 'stars'.*--categories"):
-        served.ask(ORDERED)
-    new = pd.DataFrame({"stars": [5, 4, 9, np.nan, 5], "channel": pd.Categorical([1, 0, 0, 0, None])})
-    assert ask_values(served, new) == pytest.approx(model.predict(new), rel=1e-5)
-    assert push(model, categories={"channel": STARS}).ask(ORDERED)
+    new = pd.DataFrame({"stars": [5, 5, 4, 9, np.nan, 5], "channel": pd.Categorical([0, 1, 0, 0, 0, None])})
+    assert ask_values(push(model), new) == pytest.approx(model.predict(new), rel=1e-5)
 
 
 def test_new_values_are_answered_if_the_other_column_fits_the_list_worse():
@@ -112,4 +108,4 @@ def test_drawn_models_are_never_silently_wrong_and_nothing_is_refused_that_was_r
         if before != "refused":
             assert ask_as_client(served, rows) == pytest.approx(model.predict(rows), rel=1e-5, abs=1e-5), seed
     assert outcomes["right", "right"] > 20
-    assert outcomes["wrong", "refused"] > 2
+    assert outcomes["wrong", "wrong"] > 2  # after the remark, and not through the client
