@@ -33,5 +33,5 @@ async def check_layout(browser, file):
     if not await browser.run("'axe' in window"):
         await browser.run(f"{AXE['OUT'].read_text()}; 0")
     found = await browser.run("axe.run({resultTypes: ['violations']}).then((found) => found.violations)")
-    assert not found, [(one["id"], one["nodes"][0]["html"], one["nodes"][0]["failureSummary"]) for one in found]
+    assert not found, [(rule["id"], rule["nodes"][0]["html"], rule["nodes"][0]["failureSummary"]) for rule in found]
     assert await browser.run("document.documentElement.scrollWidth <= document.documentElement.clientWidth")

@@ -360,7 +360,7 @@ async def test_a_fetch_beyond_the_limit_waits_its_turn(tmp_path, origin, monkeyp
     given_up, later = await source.store.put_bytes(b"given up"), await source.store.put_bytes(b"later")
     first = asyncio.create_task(store.fetch(digest, [source]))
     await source.is_held_up.wait()
-    second, third = (asyncio.create_task(store.fetch(one, [other])) for one in (given_up, later))
+    second, third = (asyncio.create_task(store.fetch(digest, [other])) for digest in (given_up, later))
     await asyncio.sleep(0.01)
     assert (store.progress(later).waits_for, other.sent) == ("queued", 0)
     second.cancel()

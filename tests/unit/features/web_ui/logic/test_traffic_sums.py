@@ -10,8 +10,8 @@ def curve(*steps, models=()):
 
 def added(*curves):
     adder = TrafficAdder()
-    for one in curves:
-        adder.add(one)
+    for curve in curves:
+        adder.add(curve)
     return adder.result()
 
 

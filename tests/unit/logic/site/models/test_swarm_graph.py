@@ -44,7 +44,7 @@ def test_every_site_has_a_path_to_the_origin(regions, cost):
 
 def test_only_the_entries_of_a_region_without_a_seed_read_from_afar():
     graph = choices(60, regions=3, seeds=(ORIGIN, 1))
-    far_readers = [site for site, choice in graph.items() if any(one % 3 != site % 3 for one in sources(choice))]
+    far_readers = [site for site, choice in graph.items() if any(source % 3 != site % 3 for source in sources(choice))]
     assert far_readers == [2, 5, 8, 11]
     roles = Counter(graph[5].roles.values())
     assert (roles["earlier partner"], roles["later partner"]) == (1, ENTRIES - 2)
