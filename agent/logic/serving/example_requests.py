@@ -39,6 +39,7 @@ _FIELDS: Mapping[str, Any] = {
 _PLAIN_VALUES: Mapping[str, Any] = {"int": 1, "float": 1.5, "bool": True, "str": SENTENCE}
 _FORMATTED_VALUES: Mapping[str, Any] = {
     "table": [{"a": 1, "b": 2}, {"a": 3, "b": 4}],
+    "series": [1, 2],
     "date": "2024-12-31",
     "date-time": "2024-12-31T12:00:00",
 }

@@ -50,6 +50,7 @@ _BY_CLASS: Mapping[tuple[str, str], Kind] = {
 }
 _FORMATS: Mapping[tuple[str, str], str] = {
     ("pandas", "DataFrame"): "table",
+    ("pandas", "Series"): "series",
     ("datetime", "date"): "date",
     ("datetime", "datetime"): "date-time",
 }
@@ -253,7 +254,7 @@ def _outputs(returned: Any) -> Mapping[str, Any]:
 
 def _field(name: str, annotation: Any, what: str) -> tuple[TensorSpec, Kind]:
     """Return the tensor and the kind of an input or output; ``what``: its name in errors."""
-    annotation = plain_annotation(annotation)
+    annotation = _plain(annotation)
     kind = _kind(annotation)
     if kind != "tensor":
         return TensorSpec(name, DATATYPES["BYTES"], (1,)), kind
@@ -265,13 +266,13 @@ def _field(name: str, annotation: Any, what: str) -> tuple[TensorSpec, Kind]:
     return spec, kind
 
 
-def plain_annotation(annotation: Any) -> Any:
+def _plain(annotation: Any) -> Any:
     """Return the annotation without ``Annotated``, and ``X`` for ``X | None``."""
     if get_origin(annotation) is typing.Annotated:
-        return plain_annotation(get_args(annotation)[0])
+        return _plain(get_args(annotation)[0])
     if get_origin(annotation) in (typing.Union, types.UnionType):
         others = [arg for arg in get_args(annotation) if arg is not types.NoneType]
-        return plain_annotation(others[0]) if len(others) == 1 else annotation
+        return _plain(others[0]) if len(others) == 1 else annotation
     return annotation
 
 
@@ -285,7 +286,7 @@ def _kind(annotation: Any) -> Kind:
 
 def _json_type(annotation: Any) -> type | None:
     """Return what JSON becomes in Python for this annotation; None: anything."""
-    plain = plain_annotation(annotation)
+    plain = _plain(annotation)
     plain = dict if typing.is_typeddict(plain) else get_origin(plain) or plain
     return next((kind for kind in (bool, int, float, list, dict) if kind is plain), None)
 
@@ -299,13 +300,13 @@ def _json_notes(parameters: Sequence[inspect.Parameter]) -> dict[str, str]:
 
 
 def _format(annotation: Any) -> str:
-    plain = plain_annotation(annotation)
+    plain = _plain(annotation)
     return _FORMATS.get((plain.__module__.partition(".")[0], plain.__name__), "") if inspect.isclass(plain) else ""
 
 
 def _value_type(annotation: Any) -> str:
     """Return the annotation as ``value_types_of`` does; empty unless it is a plain value, or lists of them."""
-    plain = plain_annotation(annotation)
+    plain = _plain(annotation)
     if get_origin(plain) in (list, Sequence) and get_args(plain):
         return (item := _value_type(get_args(plain)[0])) and f"{item}[]"
     name = next((kind.__name__ for kind in (bool, int, float, str) if kind is plain), "")

@@ -18,19 +18,18 @@ from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import REQUIREMENTS
 from agent.logic.bundles.fixed_packages import FIXED
 from agent.logic.serving.error_responses import DeadlineExceeded, error_of
-from agent.logic.serving.python_function_signature import FUNCTION, MODELS, CodeSignature, read_signature
+from agent.logic.serving.python_function_signature import FUNCTION, MODELS, CodeSignature, formats_of, read_signature
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.python_models.cancellation import Interruption, RequestCancelled, RequestOver
 from agent.workers.python_models.function_model import WHY_CHARS_MAX, CodeFailed, FunctionModel
 from agent.workers.python_models.model_to_model_calls import ModelCallClient, ModelCallFailed, Models
-from agent.workers.python_models.pandas_arguments import to_pandas
-from agent.workers.python_models.pandas_parameters import find_pandas_parameters
 from agent.workers.runtime.exceptions import LoadRefused, Terminated
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 
 LOAD_S_MAX = 300.0
 """Time for running the source and the golden question: a small machine imports PyTorch in a minute."""
 _CONFINED = "The code of models has no network, starts no programs and processes, and writes no files."
+_CONVERTERS = {"table": "pd.DataFrame", "series": "pd.Series"}
 _END = object()
 _RETRYABLE = (429, 503, 504)
 """Statuses of a called model that are passed on, because the client may try again."""
@@ -67,7 +66,7 @@ class CodeModel(FunctionModel):
             super().__init__(self._declare(name, version))
         except UsageError as error:
             raise LoadRefused(f"{module.main}: {error}") from None
-        self._calls, self._pandas = calls, find_pandas_parameters(self._answer)
+        self._calls = calls
 
     def _load(self) -> None:
         self._module.run()
@@ -79,9 +78,14 @@ class CodeModel(FunctionModel):
             return here
         return f"name its package in {REQUIREMENTS} in the model's directory, and push that; or, at each site, {here}"
 
-    def _value(self, name: str, element: memoryview | str) -> Any:
-        value = super()._value(name, element)
-        return to_pandas(value, name, self._pandas[name]) if name in self._pandas else value
+    def _advise_conversion(self) -> str:
+        """Return how the code gets the objects of pandas that it declares.
+
+        Atoll cannot convert them, because code of earlier releases relies on getting the JSON value.
+        """
+        formats = formats_of(self.signature)
+        lines = [f"{name} = {_CONVERTERS[kind]}({name})" for name, kind in formats.items() if kind in _CONVERTERS]
+        return f"a type of pandas as annotation gives plain JSON; convert it with {'; '.join(lines)}" if lines else ""
 
     def _declare(self, name: str, version: str) -> CodeSignature:
         return read_signature(self._answer, name, version)
@@ -116,8 +120,8 @@ class CodeModel(FunctionModel):
 
     def _stream(self, rest: Iterator[Any]) -> Generator[Any]:
         try:
-            while (one := self.run(partial(next, rest, _END))) is not _END:
-                yield one
+            while (piece := self.run(partial(next, rest, _END))) is not _END:
+                yield piece
         finally:
             if (close := getattr(rest, "close", None)) is not None:
                 self.run(close)
@@ -158,7 +162,8 @@ class CodeModel(FunctionModel):
             what = f"the code of model {self._name!r} failed{where}: {type(error).__name__}"
             if isinstance(error, ModelCallFailed) and error.status in _WITHOUT_DATA:
                 what = f"the code of model {self._name!r} failed{where}: {error}"
-            raise CodeFailed(what, error) from None
+            may_lack_conversion = isinstance(error, AttributeError | TypeError)
+            raise CodeFailed(what, error, mend=self._advise_conversion() if may_lack_conversion else "") from None
 
     def _log(self, error: BaseException) -> str:
         """Print an exception of the code; return where it happened."""

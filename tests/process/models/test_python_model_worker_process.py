@@ -341,20 +341,3 @@ def test_code_that_fails_is_refused_with_its_reason(tmp_path: Path) -> None:
         "; or, at each site, install it into the agent's environment, and restart the agent"
     )
     process.end()
-
-
-def test_the_sandbox_lets_the_source_decide_who_gets_a_data_frame(tmp_path: Path) -> None:
-    source = """
-import pandas as pd
-
-def answer(new: pd.DataFrame, old: pd.DataFrame) -> list:
-    return [new["a"].sum(), pd.json_normalize(old)["a.b"].sum()]
-"""
-    process = Process(tmp_path, {"serve.py": source})
-    assert isinstance(process.told(), ModelLoaded)
-    old = ("old", b'[{"a": {"b": 5}}]')
-    process.send(("new", b'"a\\n1\\n2\\n"'), old)
-    assert process.answer()[1]["outputs"][0]["data"] == ["[3,5]"]
-    process.send(("new", b"[[1]]"), old)
-    assert process.answer()[0].status == 400
-    process.end()

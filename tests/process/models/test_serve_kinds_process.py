@@ -148,7 +148,7 @@ def test_changed_options_change_the_answer(user, tmp_path):
 
 def test_a_function_for_tables_is_shown_records_which_are_not_sent(user, tmp_path):
     head = "import pandas as pd\nshapes = []\ndef answer(rows: pd.DataFrame):\n"
-    serving = user.serve(code(f"{head}    shapes.append(rows.shape)\n    return shapes")(tmp_path))
+    serving = user.serve(code(f"{head}    shapes.append(pd.DataFrame(rows).shape)\n    return shapes")(tmp_path))
     assert "[[2,2]]" in serving.ask()  # the only call
     serving.stop()
 

@@ -177,6 +177,18 @@ def answer(text: str) -> str:
             ask(model, text=text)
 
 
+@pytest.mark.system
+def test_a_type_of_pandas_gives_plain_json_and_the_error_says_how_to_convert_it(load: Load) -> None:
+    head = "import json, pandas as pd\ndef answer(rows: pd.DataFrame, weights: pd.Series):\n"
+    inputs = {"rows": '[{"a": 1}, {"b": [2]}]', "weights": "[1, 2]"}
+    (passed_on,) = ask(load(f"{head}    return [str(rows), repr(weights)]"), **inputs)
+    assert json.loads(passed_on[0]) == ["[{'a': 1}, {'b': [2]}]", "[1, 2]"]
+    with pytest.raises(RunFailed, match=r"AttributeError.*rows = pd\.DataFrame\(rows\); weights = pd\.Series"):
+        ask(load(f"{head}    return rows.shape"), **inputs)
+    with pytest.raises(RunFailed, match=r"ZeroDivisionError$"):
+        ask(load(f"{head}    return 1 / 0"), **inputs)
+
+
 def test_the_package_that_code_lacks_is_to_be_installed(load: Load) -> None:
     with pytest.raises(LoadRefused, match=r"No module named 'nowhere'; name its package in requirements\.txt"):
         load("import nowhere")
