@@ -84,6 +84,8 @@ class Capability(IntEnum):
     """It sends runs of a blob's chunks over a connection of their own, and takes larger and more files."""
     LIVE_REQUESTS = 29
     """It answers ``live-requests``."""
+    SPLITS_JOBS = 30
+    """It reads a ``SplitJob``, knows shared datasets, and weights updates by their work."""
 
 
 OWN_LEVEL: Final = int(max(Capability))

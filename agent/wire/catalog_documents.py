@@ -21,6 +21,7 @@ from agent.wire.limits import (
     GOLDEN_CHARS_MAX,
     MEMBERS_MAX,
     MODEL_FILES_MAX,
+    NAME_CHARS_MAX,
     OLDER_DOCUMENT_BYTES_MAX,
     OLDER_SITES_MAX,
     REVIEWS_MAX,
@@ -363,6 +364,8 @@ class Repeat(Struct):
 
 CONTRACT_BYTES_MAX = 16 << 10
 """Half of a document that every release reads."""
+SHARED_PREFIX = "shared:"
+"""Begins a job's ``dataset`` if that is a shared one. No site's own dataset can have such a name."""
 
 
 class Job(Body):
@@ -373,8 +376,8 @@ class Job(Body):
     reused."""
     recipe: Name
     """A built-in recipe: model, loss, local training and evaluation."""
-    dataset: Name
-    """Name that each site's operator gives to local data."""
+    dataset: Annotated[str, AtMost(len(SHARED_PREFIX) + NAME_CHARS_MAX)]
+    """Name that each site's operator gives to local data, or ``shared:NAME``."""
     committee: Annotated[tuple[Site, ...], AtMost(5)]
     rounds: Annotated[int, Range(1, 10_000)]
     epochs: Annotated[int, Range(1, 1000)]
@@ -485,6 +488,24 @@ class Job(Body):
     """No metric holds the model back (``agent.logic.federation.rounds.publication_check``), as at older aggregators."""
     is_start_altered: bool = omitted(False)
     """With this job's base or code, ``start`` may give other answers than it did in ``start_job``."""
+    shared_data: OptionalDigest = omitted(b"")
+    """Manifest digest of the index of the shared dataset. For this field and the next three see ``is_split``."""
+    round_steps: Annotated[int, Range(0, 10**7)] = omitted(0)
+    """Steps that each site trains in a round; 0: ``round_seconds`` or ``epochs`` decides."""
+    round_seconds: Annotated[float, Range(0.0, 86_400.0)] = omitted(0.0)
+    """For how long each site trains in a round; 0: ``round_steps`` or ``epochs`` decides."""
+    passes: Annotated[int, Range(0, 1000)] = omitted(0)
+    """The job ends after so many passes over its shared dataset, or after ``rounds``; 0: only after ``rounds``."""
+
+    @property
+    def shared_name(self) -> str:
+        """The name of its shared dataset; empty if each site trains on its own data."""
+        return self.dataset.removeprefix(SHARED_PREFIX) if self.dataset.startswith(SHARED_PREFIX) else ""
+
+    @property
+    def is_split(self) -> bool:
+        """Whether it has a shared dataset or a length of rounds, which older sites would ignore (``SplitJob``)."""
+        return bool(self.shared_name or self.shared_data or self.round_steps or self.round_seconds or self.passes)
 
     @property
     def optional_recipe(self) -> str:
@@ -542,6 +563,12 @@ class ContinuousTrees(Struct):
 
 class PersonJob(Struct):
     """As ``ProtectedJob``, for any job with ``Privacy.group_column``: older sites would protect only single rows."""
+
+    job: Job
+
+
+class SplitJob(Struct):
+    """As ``ProtectedJob``, for any job that ``is_split`` (``Capability.SPLITS_JOBS``)."""
 
     job: Job
 

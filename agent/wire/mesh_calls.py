@@ -88,6 +88,7 @@ from agent.wire.statistics_messages import (
     StatisticsOffer,
     StatisticsOfferRequest,
 )
+from agent.wire.training_work import Spans, Work
 from agent.wire.trust_heads import TrustHeads
 from agent.wire.usage_records import KeepUsage, UsageKept
 from agent.wire.witness_record_messages import StoreWitnessRecord, WitnessRecordStored
@@ -449,6 +450,9 @@ class Offer(Struct):
     """The columns that it was trained on; None: an older version."""
     key: SumKey | None = omitted(None)
     """For a secure sum. ``update`` is then the digest of the key; there is nothing to fetch, and no metrics."""
+    spans: Spans = omitted(())
+    """The samples of the job's shared dataset that it was trained on."""
+    work: Work | None = omitted(None)
 
 
 class Withdraw(Struct):

@@ -38,6 +38,7 @@ from agent.logic.federation.job_spec_code_keys import (
     with_classes_as_text,
 )
 from agent.logic.federation.job_spec_detector_keys import DETECTOR_CODE, problems_of_detector, with_detector_code
+from agent.logic.federation.job_spec_split_keys import has_shared_dataset, problems_of_splitting, with_split_defaults
 from agent.logic.federation.job_spec_update_keys import (
     NO_PRIVACY_KEYS,
     PrivacyKeys,
@@ -51,6 +52,7 @@ from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.wire import messagepack_codec
 from agent.wire.catalog_documents import (
     ROUNDS_MAX,
+    SHARED_PREFIX,
     Correction,
     Job,
     OuterOptimizer,
@@ -74,6 +76,10 @@ BEGIN_WITHIN_DAYS = 7.0
 DAY_S = 86_400.0
 DAYS_MAX = 3650.0
 _IS_NAME = Matches(NAME, "it must be lower-case letters, digits and . _ - (at most 64)")
+_IS_DATASET = Matches(
+    re.compile(f"(?:{SHARED_PREFIX})?{NAME.pattern}"),
+    f"it must be lower-case letters, digits and . _ - (at most 64), after {SHARED_PREFIX} for a shared dataset",
+)
 _IS_JOB_NAME = Matches(
     re.compile(r"[a-z0-9][a-z0-9._-]{0,47}"), "it must be lower-case letters, digits and . _ - (at most 48)"
 )
@@ -128,8 +134,8 @@ class JobSpec:
 
     name: Annotated[str, _IS_JOB_NAME]
     """Start of the job's id."""
-    dataset: Annotated[str, _IS_NAME]
-    """The name to which each site's operator binds local data."""
+    dataset: Annotated[str, _IS_DATASET]
+    """The name to which each site's operator binds local data, or ``shared:NAME`` for a pushed dataset."""
     recipe: Literal["mnist-2nn", "mnist-cnn", "trees", "detector"] | None = None
     """A model with its loss and local training; see ``agent.workers.training.recipes.shipped``.
 
@@ -179,7 +185,11 @@ class JobSpec:
     """Stop after so many rounds that are no better than the best, which is then the result; 0 = never."""
     rounds: int = 10
     epochs: int = 1
-    """Local epochs a round."""
+    """Local epochs a round. With a shared dataset, ``parse_job_spec`` turns the key into ``passes``."""
+    round_steps: int = 0
+    """Batches that each site trains on in a round."""
+    round_seconds: float = 0.0
+    """For how long each site trains in a round."""
     batch: int = 32
     learning_rate: float = 0.05
     sites_min: int = 2
@@ -242,6 +252,18 @@ class JobSpec:
     """The source of ``Job.trees``. The recipe declares its keys."""
     repeat: RepeatTable | None = None
     """Train again whenever the sites have new rows."""
+    passes: int = 0
+    """See ``Job.passes``; no key of the file."""
+
+    @property
+    def shared_name(self) -> str:
+        """See ``Job.shared_name``."""
+        return self.dataset.removeprefix(SHARED_PREFIX) if self.dataset.startswith(SHARED_PREFIX) else ""
+
+    @property
+    def is_split(self) -> bool:
+        """See ``Job.is_split``."""
+        return bool(self.shared_name or self.round_steps or self.round_seconds)
 
     @property
     def is_protected(self) -> bool:
@@ -265,7 +287,7 @@ class JobSpec:
             UsageError: ``code``, ``base``, ``wheels`` or ``start`` is still a path.
         """
         values = {field.name: getattr(self, field.name) for field in fields(Job) if field.name in _KEYS}
-        values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0}
+        values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0, "passes": self.passes}
         if self.trees:
             values |= self.trees.job_fields(self)
         values["privacy"] = replace(self.privacy.document(), group_column=self.protected_column)
@@ -371,7 +393,8 @@ def _keys() -> dict[str, DeclaredKey]:
         ]
         for name, key in document.items()
     }
-    return {name: replace(key, notes=(*key.notes, *bounds.get(name, ()))) for name, key in keys_of(JobSpec).items()}
+    keys = {name: key for name, key in keys_of(JobSpec).items() if name != "passes"}
+    return {name: replace(key, notes=(*key.notes, *bounds.get(name, ()))) for name, key in keys.items()}
 
 
 _KEYS = _keys()
@@ -401,14 +424,14 @@ def parse_job_spec(
     privacy.require_support(raw)
     keys = _KEYS | {name: replace(_KEYS[name], kind=recipe.table) for name, recipe in recipes.items()}
     chosen = next((recipe for name, recipe in recipes.items() if raw.get("recipe") == name), None)
-    raw = with_classes_as_text(raw)
+    of_splitting, raw = [*problems_of_splitting(raw)], with_split_defaults(with_classes_as_text(raw))
     of_detector, raw = [*problems_of_detector(raw)], with_detector_code(raw)
     raw = {**{key: least for key, (least, _) in fewest_sites(raw, privacy).items()}, **raw}
     raw = {**(chosen.defaults if chosen else {}), **raw, **privacy.replaced_keys(raw)}
     if "repeat" in raw:  # waiting for data is what it is for
         raw = {"begin_within_days": DAYS_MAX, **raw}
     spec, problems = read_table(keys, JobSpec, raw)
-    problems += [*of_detector, *problems_of_code(raw, chosen.keys_of_code if chosen else None)]
+    problems += [*of_detector, *of_splitting, *problems_of_code(raw, chosen.keys_of_code if chosen else None)]
     for recipe in recipes.values():
         problems += recipe.find_problems(raw)
     problems += problems_of_updates(raw, privacy)
@@ -424,6 +447,8 @@ def parse_job_spec(
             why=listed(problems, text),
             mend="correct them and submit the job again",
         )
+    if has_shared_dataset(raw) and "epochs" in raw:
+        spec = replace(spec, epochs=1, passes=spec.epochs)
     if spec.evaluate_only:
         spec = replace(spec, **_WITHOUT_TRAINING)
     return replace(

@@ -86,6 +86,8 @@ def capability_for_version(version: bodies.ModelVersion) -> Capability:
 
 def capability_for_job(job: Job) -> Capability:
     """What a site needs to read the job."""
+    if job.is_split:
+        return Capability.SPLITS_JOBS
     if job.privacy.group_column:
         return Capability.PERSONS
     if job.repeat:
@@ -124,7 +126,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         "job",
         Job,
         key=("id",),
-        names=lambda job: (job.recipe, job.dataset, *job.deploy_sites),
+        names=lambda job: (job.recipe, job.shared_name or job.dataset, *job.deploy_sites),
         models=lambda job: (job.publish,) if job.publish else (),
         jurisdictions=lambda job: job.residency,
         ending={"is_cancelled": True},
@@ -210,7 +212,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         effect="grants",
         summary=lambda key: f"enrolment key {key.name}: atoll enrol key list",
     ),
-    # Tag 12 is ``PROTECTED_JOB_TAG``, and 20 to 22 are the other forms of a job, below.
+    # Tag 12 is ``PROTECTED_JOB_TAG``, and 20 to 22 and 30 are the other forms of a job, below.
     DocumentKind[Stream](
         13,
         "stream",
@@ -303,6 +305,7 @@ PROTECTED_JOB_TAG: Final = 12
 STANDING_JOB_TAG: Final = 20
 STANDING_TREES_TAG: Final = 21
 PERSON_JOB_TAG: Final = 22
+SPLIT_JOB_TAG: Final = 30
 _UNKNOWN: Final = DocumentKind[UnknownDocument](
     0,
     "",
@@ -341,6 +344,8 @@ class _Bodies(Tagged):
             if terms.metric:
                 terms = replace(terms, better_on=terms.better_on + bodies.BY_METRIC + terms.metric, metric="")
             message = replace(message, rollout=replace(terms, is_paused=True, is_resumed=not terms.is_paused))
+        if isinstance(message, Job) and message.is_split:
+            return super().pack(bodies.SplitJob(message))
         if isinstance(message, Job) and message.privacy.group_column:
             return super().pack(bodies.PersonJob(message))
         if isinstance(message, Job) and message.repeat:
@@ -353,25 +358,35 @@ class _Bodies(Tagged):
             dataset, _, metric = terms.better_on.partition(bodies.BY_METRIC)
             terms = replace(terms, is_paused=terms.is_paused and not terms.is_resumed, is_resumed=False)
             return replace(body, rollout=replace(terms, better_on=dataset, metric=metric))
-        if isinstance(body, bodies.PersonJob):
-            if not body.job.privacy.group_column:
-                raise Malformed("a job that protects persons names no group_column")
-            return body.job
-        if isinstance(body, Job) and body.is_protected:
-            raise Malformed("a job's protection is in a form that older sites would ignore")
-        job = body.job if isinstance(body, ProtectedJob | ContinuousJob | ContinuousTrees) else body
-        if isinstance(job, Job) and job.privacy.group_column:
-            raise Malformed("a job's group_column is in a form that older sites would ignore")
-        if isinstance(job, Job) and bool(job.repeat) != isinstance(
-            body, ContinuousTrees if job.trees else ContinuousJob
-        ):
-            raise Malformed("a job's repeat is in a form that older sites would ignore")
+        return _checked_job(body) if isinstance(body, _JobForm) else body
+
+
+_JobForm = Job | ProtectedJob | ContinuousJob | ContinuousTrees | bodies.PersonJob | bodies.SplitJob
+
+
+def _checked_job(form: _JobForm) -> Job:
+    """Return the job in ``form``; raises ``Malformed`` if older sites could read it, and would ignore some keys."""
+    job = form if isinstance(form, Job) else form.job
+    if job.is_split != isinstance(form, bodies.SplitJob):
+        raise Malformed("a job's shared dataset or length of rounds is in a form that older sites would ignore")
+    if job.is_split:
         return job
+    if isinstance(form, bodies.PersonJob):
+        if not job.privacy.group_column:
+            raise Malformed("a job that protects persons names no group_column")
+        return job
+    if isinstance(form, Job) and job.is_protected:
+        raise Malformed("a job's protection is in a form that older sites would ignore")
+    if job.privacy.group_column:
+        raise Malformed("a job's group_column is in a form that older sites would ignore")
+    if bool(job.repeat) != isinstance(form, ContinuousTrees if job.trees else ContinuousJob):
+        raise Malformed("a job's repeat is in a form that older sites would ignore")
+    return job
 
 
 BODIES: Final = _Bodies(
     {kind.tag: kind.body for kind in _ROWS}
     | {PROTECTED_JOB_TAG: ProtectedJob, STANDING_JOB_TAG: ContinuousJob, STANDING_TREES_TAG: ContinuousTrees}
-    | {PERSON_JOB_TAG: bodies.PersonJob},
+    | {PERSON_JOB_TAG: bodies.PersonJob, SPLIT_JOB_TAG: bodies.SplitJob},
     UnknownDocument,
 )

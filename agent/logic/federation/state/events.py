@@ -14,6 +14,8 @@ from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.mesh_calls import Call, MetricCounts, Reply, Summand
 from agent.wire.secure_sum_messages import MaskedVector, SumCohort
+from agent.wire.training_work import Span
+from agent.wire.training_work import Work as TrainingWork
 
 Metrics = tuple[tuple[str, float], ...]
 
@@ -73,6 +75,9 @@ class Trained(Struct):
     key: bytes = b""
     """In a job with secure sums: the public key of the update, which the driver keeps with its metrics until ``Mask``.
     ``update`` and ``parts`` are then ignored."""
+    spans: tuple[Span, ...] = ()
+    """The beginning of ``Train.spans`` that was used."""
+    work: TrainingWork | None = None
 
 
 class Advanced(Struct):
@@ -87,6 +92,8 @@ class Advanced(Struct):
     """``done`` only says that the trainer is at work."""
     is_queued: bool = False
     """The site waits for its engine to provide hosts."""
+    work: TrainingWork | None = None
+    """The work of this attempt so far."""
 
 
 class AttemptEnded(Struct):
@@ -398,6 +405,22 @@ class Train(Struct):
     """Control variates of the round before, if the job corrects the sites' steps by them."""
     whole_round: int = 0
     """In a region, which counts its own rounds: the whole job's round that the update is for."""
+    spans: tuple[Span, ...] = ()
+    """The samples of the job's shared dataset that the site may use, in this order."""
+    step: int = 0
+    """The job's global step when the round began."""
+    seconds: float = 0.0
+    """With ``Job.round_seconds``: for how long to train. It is less than that for a site that begins late."""
+    quota: int = 0
+    """How many samples of ``spans`` go to code that takes all its samples at once, and so cannot be stopped in time."""
+
+
+class PrefetchShards(Struct):
+    """Fetch these shards of the job's shared dataset, which the site will soon train on; no event follows."""
+
+    job: Job
+    shards: tuple[int, ...]
+    """Places in the dataset's index, in the order of their use. They replace those of the job's last such effect."""
 
 
 class CountRows(Struct):
@@ -629,6 +652,7 @@ JobEffect = (
     | Label
     | ForgetBlob
     | Train
+    | PrefetchShards
     | Evaluate
     | Check
     | CountRows

@@ -29,6 +29,7 @@ from agent.wire.membership_records import Counter, Name, Site
 from agent.wire.mesh_calls import JobName, MetricCounts
 from agent.wire.mesh_calls import Metrics as SentMetrics
 from agent.wire.messagepack_codec import AtMost, omitted, pack, unpack
+from agent.wire.training_work import NO_WORK, Spans, Work, WorkTotals
 
 OPERATIONS_KEPT = 8
 """Operation ids kept: enough to recognise one's own change after an unknown outcome, as a proposer has one under
@@ -252,6 +253,10 @@ class JobValue(Struct):
     sum: OpenSum | None = omitted(None)
     """None until the cohort of a secure sum is committed."""
     cycle: Cycle = omitted(NO_CYCLE)
+    totals: WorkTotals = omitted(NO_WORK)
+    """An older site that writes drops them; it takes no part in a job that ``is_split``."""
+    ledger: BlobDigest | None = omitted(None)
+    """The ``SampleLedger`` of a job with a shared dataset, after ``round`` rounds."""
 
     @property
     def progress(self) -> tuple[int, ...]:
@@ -340,6 +345,9 @@ class Contribution(Struct):
     """The built-in metrics on that hold-out; not in ``metrics``, which older versions average."""
     is_outlier: bool = omitted(False)
     """A robust rule found it far from most others."""
+    spans: Spans = omitted(())
+    """The samples of the job's shared dataset that it was trained on."""
+    work: Work | None = omitted(None)
 
 
 LEFT_OUT_MAX = 1000

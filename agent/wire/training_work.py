@@ -1,0 +1,76 @@
+"""What a site has trained on in a round, and how much work that was."""
+
+from typing import Annotated, Final, Literal
+
+from agent.foundation.frozen_struct import Struct
+from agent.wire.membership_records import Counter
+from agent.wire.messagepack_codec import AtMost, Range
+
+SPANS_MAX: Final = 1024
+"""Spans of one site in one round. Each may be a shard that the site has to fetch."""
+AMOUNT_MAX: Final = 2**40
+"""A thousand times the tokens that eight of today's GPUs train a small model on in an hour."""
+
+WorkUnit = Literal["samples", "tokens"]
+
+
+class Span(Struct, order=True):
+    """Consecutive positions in the order that one shard of a shared dataset has in one epoch.
+
+    That order is a permutation of the shard's samples, which the trainer derives from the job, the epoch and the shard.
+    """
+
+    epoch: Annotated[int, Range(0, 2**32)]
+    """The pass over the dataset, counted from 0."""
+    shard: Annotated[int, Range(0, 2**32)]
+    """A place in ``DatasetIndex.shards``."""
+    first: Annotated[int, Range(0, 2**48)]
+    count: Annotated[int, Range(1, 2**48)]
+
+    @property
+    def end(self) -> int:
+        """The position after its last."""
+        return self.first + self.count
+
+
+Spans = Annotated[tuple[Span, ...], AtMost(SPANS_MAX)]
+
+
+class Work(Struct):
+    """The training behind one update, or so far in a round."""
+
+    amount: Annotated[int, Range(0, AMOUNT_MAX)]
+    unit: WorkUnit
+    steps: Annotated[int, Range(0, AMOUNT_MAX)]
+    seconds: Annotated[float, Range(0.0, 1e9)]
+    """Time spent training, without transfers and evaluation."""
+    loss: float | None = None
+    """The mean training loss, which must be finite; None if the code reports none."""
+
+
+class WorkTotals(Struct):
+    """The work of all committed rounds of a job."""
+
+    steps: Counter = 0
+    """The job's global step. Each round adds the steps of the site that has made most."""
+    samples: Counter = 0
+    tokens: Counter = 0
+
+
+NO_WORK: Final = WorkTotals()
+
+
+def count_samples(spans: tuple[Span, ...]) -> int:
+    """Return the number of samples in the spans."""
+    return sum(span.count for span in spans)
+
+
+def first_samples(spans: tuple[Span, ...], count: int) -> tuple[Span, ...]:
+    """Return the spans of the first ``count`` samples, or all if there are fewer."""
+    taken = []
+    for span in spans:
+        if count <= 0:
+            break
+        taken.append(Span(span.epoch, span.shard, span.first, min(count, span.count)))
+        count -= span.count
+    return tuple(taken)
