@@ -19,6 +19,8 @@ EMPTY: Final = "empty cells"
 GREY, COLOUR, IDX = "grey images", "colour images", "IDX images"
 IMAGES: Final = (GREY, COLOUR, IDX)
 DEEP, BOXES, BOX_CLASSES = "16-bit images", "boxes", "box classes"
+NESTED, TOKEN_IDS = "lists or objects", "token ids"
+"""Only in shared datasets."""
 
 DIGITS, FRACTIONS, TIMES, CODES = "digits", "fractions", "times", "codes"
 SERIAL_DATES, SPELLINGS, OTHER_FILES = "serial dates", "spellings", "other files"

@@ -24,6 +24,7 @@ from agent.wire.internal.collected_data import TAUGHT_BYTES_MAX
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
+from agent.wire.training_work import Spans, Work
 from agent.wire.worker_settings import NO_DEVICE, DeviceSettings
 
 Text = Annotated[str, AtMost(1000)]
@@ -82,6 +83,13 @@ class LocalData(Struct):
     """A column that only groups rows. Code that takes all columns would learn from the key that samples carry."""
     notation: NotationBits = omitted(0)
     """What the settings ``decimal`` and ``dates`` say about the file at ``path``."""
+    shuffle_key: Text = omitted("")
+    """Only for a shared dataset: decides the order of each shard's samples, and is the same at all sites of a job."""
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether ``path`` is a folder with parts of a shared dataset (``agent.logic.training.shard_selection``)."""
+        return bool(self.shuffle_key)
 
     @property
     def paths(self) -> tuple[str, ...]:
@@ -246,6 +254,14 @@ class TrainRequest(Struct):
     """The data are the author's own, so a row that fails is reported also with ``epsilon``."""
     plan: Plan | None = None
     """With ``epsilon``: what the ledger has charged."""
+    spans: Spans = omitted(())
+    """The samples of a shared dataset that may be used, in this order."""
+    step: Counter = omitted(0)
+    """The job's global step at the round's start."""
+    seconds: Annotated[float, Range(0.0, 1e9)] = omitted(0.0)
+    """How long to train; 0 if the round is not timed."""
+    quota: Counter = omitted(0)
+    """Code that cannot stop by itself gets only so many samples of ``spans``; 0: all."""
 
 
 class ShardRequest(Struct):
@@ -434,6 +450,9 @@ class TrainReply(Struct):
     """Results of the base parameters on the hold-out, as in ``EvaluateReply``."""
     train_s: Annotated[float, Range(0.0, 1e9)]
     counts: MetricCounts | None = None
+    spans: Spans = omitted(())
+    """The first samples of ``TrainRequest.spans``, as far as they were used."""
+    work: Work | None = omitted(None)
 
 
 class EvaluateReply(Struct):
@@ -471,6 +490,8 @@ class TrainProgress(Struct):
     """Nothing is known of the steps yet: the share only says that the trainer is at work."""
     is_queued: bool = omitted(False)
     """The site waits for its engine to provide hosts."""
+    work: Work | None = omitted(None)
+    """So far in this round."""
 
 
 class RequestFailed(Struct):

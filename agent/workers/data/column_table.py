@@ -86,6 +86,8 @@ class ColumnTable(Mapping[str, Column]):
         """With ``epsilon``: cells that were none of the job's classes, by column; for this site only."""
         self.is_training = False
         """These rows are trained on, so that ``load`` may augment them."""
+        self.sample_ids: torch.Tensor | None = None
+        """Each row's number in a shared dataset; None for a private one."""
         self.place: Callable[[int], str] = "row {}".format
         """Tells this site's operator where a row is."""
         self.persons: Sequence[str] = ()
@@ -135,13 +137,18 @@ class ColumnTable(Mapping[str, Column]):
         """Return a table of some rows, as if they were held out; it shares no tensor and no ``reads`` with this one."""
         kept = {name: column for name, column in self._columns.items() if name not in without}
         columns = {name: rows_of(column, rows) for name, column in kept.items()}
-        return ColumnTable(columns, len(rows), self.infos)
+        table = ColumnTable(columns, len(rows), self.infos)
+        if self.sample_ids is not None:
+            table.sample_ids = self.sample_ids[torch.as_tensor(rows, dtype=torch.int64)]
+        return table
 
     def row(self, number: int, count: int = 1) -> "ColumnTable":
         """Return a table of one row, or of ``count`` from there on; it is quick however many columns there are."""
         table = ColumnTable({}, count, self.infos)
         table._columns = _CopiedRows(self._columns, range(number, number + count))
         table.is_training = self.is_training
+        if self.sample_ids is not None:
+            table.sample_ids = self.sample_ids[number : number + count]
         return table
 
     @property

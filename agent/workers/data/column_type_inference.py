@@ -104,6 +104,7 @@ def columns_of(
     time_column: str,
     *,
     is_lenient: bool = False,
+    may_have_total: bool = True,
 ) -> dict[str, Typed]:
     """Return the columns of ``cells``, and empty ``cells`` on the way, so that both need not fit into memory at once.
 
@@ -113,6 +114,7 @@ def columns_of(
         types: column name to the type that the job wants.
         time_column: the column that gets ``ranks``.
         is_lenient: a cell that does not fit its column counts as missing.
+        may_have_total: the cells end where their file ends, so that the last row may hold the sums of the others.
 
     Raises:
         ClassUndeclared: a cell has a class that is not declared.
@@ -140,7 +142,7 @@ def columns_of(
             column = _Source(cells, name, parts, "" if is_exact else wanted.get(name, ""), is_exact)
             columns[name] = _infer_column(column, readings, settled, time_column, is_lenient=is_lenient)
         parts.clear()
-    if not is_lenient:
+    if may_have_total and not is_lenient:
         _check_total(cells, [typed.values for typed in columns.values()])
     return columns
 

@@ -45,7 +45,7 @@ class ShardReader:
     def rows(self, positions: Sequence[int]) -> Columns:
         """Return the samples at these positions, by column.
 
-        Integers are int64, other numbers float32 with NaN for missing ones, and booleans bool. Texts are lists, with
+        Integers are int64, other numbers float64 with NaN for missing ones, and booleans bool. Texts are lists, with
         ``""`` for missing ones. Nested values are lists of Python's lists and dicts, with None for missing ones.
         """
         if self._index.format == "tokens":
@@ -98,7 +98,7 @@ def _column(values: list[Any], kind: ColumnKind) -> ShardColumn:
         case "integer":
             return torch.tensor(values, dtype=torch.int64)
         case "number":
-            return torch.tensor([math.nan if value is None else float(value) for value in values], dtype=torch.float32)
+            return torch.tensor([math.nan if value is None else float(value) for value in values], dtype=torch.float64)
         case "boolean":
             return torch.tensor(values, dtype=torch.bool)
         case "text":

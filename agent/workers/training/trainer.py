@@ -110,6 +110,7 @@ from agent.workers.training.private_steps import PrivateSteps
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.optional import RecipeTrainer, RecipeTraining
 from agent.workers.training.seeding import seed_everything, seed_secretly
+from agent.workers.training.shared_samples import SharedData
 from agent.workers.training.start_parameters import start_from
 from agent.workers.training.state_dicts import (
     fill,
@@ -176,6 +177,8 @@ class Trainer:
         self._data: LocalData | None = None
         self._tables: tuple[ColumnTable, ColumnTable] | None = None
         """Samples to train on, and those held out."""
+        self._shared: SharedData | None = None
+        """With a shared dataset, the samples to train on come from here, and ``_tables`` only stands in for them."""
         self._kept: ColumnTable | None = None
         """A few rows as they were before ``load``, for the names of the exported model."""
         self._held_out: ColumnTable | None = None
@@ -273,16 +276,7 @@ class Trainer:
         if prepare.data is not None and prepare.data.is_shard:
             self._data, self._tables = prepare.data, self._private.read_shard(Path(prepare.data.path))
         elif prepare.data is not None and prepare.data != self._data:
-            with overwritten():  # the code must not find in memory what a query leaves out
-                self._tables = read_for_job(
-                    prepare.data,
-                    self._bundle,
-                    is_recipe=not prepare.job.code,
-                    is_lenient=bool(privacy.epsilon),
-                    is_by_person=bool(privacy.group_column),
-                    advanced=self._report_progress,
-                    row_files=row_files,
-                )
+            self._tables = self._read_tables(prepare.job, prepare.data, self._bundle, row_files)
             self._data, self._use = prepare.data, DataUse(self._tables)
             self._kept = kept_rows(self._tables[0]) if prepare.job.code else None
             if self._bundle.has_predict:
@@ -303,6 +297,23 @@ class Trainer:
         size = image_size(trained) if prepare.job.code else ()
         counts = count_units(trained), count_units(held_out)
         return PrepareReply(*counts, self._use.columns, self._use.rows, size, trained.new_rows)
+
+    def _read_tables(
+        self, job: Job, data: LocalData, bundle: CodeBundle, row_files: Sequence[int]
+    ) -> tuple[ColumnTable, ColumnTable]:
+        self._shared = SharedData(data, bundle) if data.is_shared else None
+        if self._shared is not None:
+            return self._shared.fixed_tables(job)
+        with overwritten():  # the code must not find in memory what a query leaves out
+            return read_for_job(
+                data,
+                bundle,
+                is_recipe=not job.code,
+                is_lenient=bool(job.privacy.epsilon),
+                is_by_person=bool(job.privacy.group_column),
+                advanced=self._report_progress,
+                row_files=row_files,
+            )
 
     def _require_minimum(self, kept: Iterable[int | None]) -> None:
         """Check how many rows of each table the job uses. With noise, the outcome itself would tell of the rows."""
@@ -428,7 +439,7 @@ class Trainer:
 
         def sample(shape: Sequence[int]) -> Sample:
             if kept and has_all:
-                is_folder = Path(data.path).is_dir() if data else bool(outline and outline.is_folder)
+                is_folder = _is_folder_of_samples(data) if data else bool(outline and outline.is_folder)
                 return real_sample(kept, bundle, is_folder=is_folder)
             return made_up_sample(columns, bundle, shape)
 
@@ -813,6 +824,10 @@ def _explain_classes(table: ColumnTable, declared: Sequence[str]) -> None:
         print(f"classes in the job file names columns that this site lacks: {missing}")  # noqa: T201 - into the log
     if texts := ", ".join(sorted(table.texts_used)):
         print(f"read as text, because classes in the job file does not name it: {texts}")  # noqa: T201 - into the log
+
+
+def _is_folder_of_samples(data: LocalData) -> bool:
+    return not data.is_shared and Path(data.path).is_dir()
 
 
 def _mapped(descriptor: int) -> mmap.mmap:
