@@ -368,6 +368,20 @@ SHARED_PREFIX = "shared:"
 """Begins a job's ``dataset`` if that is a shared one. No site's own dataset can have such a name."""
 
 
+class JobLength(Struct):
+    """After how many rounds, and how many passes over its shared dataset, a job ends; 0: not said."""
+
+    rounds: Annotated[int, Range(0, ROUNDS_MAX)] = 0
+    passes: Annotated[int, Range(0, 1000)] = 0
+
+    def longest(self, other: "JobLength") -> "JobLength":
+        """Return the larger of each number."""
+        return JobLength(max(self.rounds, other.rounds), max(self.passes, other.passes))
+
+
+NO_EXTENSION = JobLength()
+
+
 class Job(Body):
     """One federated training job, with a fixed committee."""
 
@@ -496,6 +510,8 @@ class Job(Body):
     """For how long each site trains in a round; 0: ``round_steps`` or ``epochs`` decides."""
     passes: Annotated[int, Range(0, 1000)] = omitted(0)
     """The job ends after so many passes over its shared dataset, or after ``rounds``; 0: only after ``rounds``."""
+    extension: JobLength = omitted(NO_EXTENSION)
+    """The totals that ``atoll job extend`` asks for (``agent.logic.federation.job_extension``); they are no terms."""
 
     @property
     def shared_name(self) -> str:

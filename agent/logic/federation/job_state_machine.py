@@ -62,6 +62,7 @@ from agent.logic.federation.state.events import (
     Checked,
     Doubt,
     Evaluated,
+    Extended,
     ForgetBlob,
     FromRegion,
     FromWhole,
@@ -108,11 +109,12 @@ from agent.logic.federation.state.tombstone import of as tombstone_of
 from agent.logic.federation.submitted_file_fetch import BaseCopy, CodeCopy, StartCopy, WheelsCopy
 from agent.logic.federation.time_left import TimeLeft
 from agent.wire import mesh_calls
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import NO_EXTENSION, Job
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import MaskRequest, SharesRequest, SignatureRequest
 
 if TYPE_CHECKING:
+    from agent.logic.federation.job_extension import Extension
     from agent.logic.federation.rounds.aggregator import Aggregator
 
 PAUSED = "the job is paused"
@@ -252,6 +254,7 @@ class JobMachine:
         self._watchers = Watchers(outbox)
         self.time_left = TimeLeft(restored.value)
         self.aggregation: Aggregator | None = None
+        self._extension: Extension | None = None
         self._seen: SiteId | None = None
         self._informant: SiteId | None = None
         """The site that last said that the register has moved: it can be reached, and knows more."""
@@ -367,6 +370,9 @@ class JobMachine:
                 self._cancel(now)
             case Paused():
                 self._pause(event, now)
+            case Extended(length):
+                self.job = replace(self.job, extension=length)
+                self._follow_extension(now)
             case Woke():
                 self._woke(now)
             case _:
@@ -524,6 +530,8 @@ class JobMachine:
         due += [copy.wake_at() for copy in self._submitted]
         if self.aggregation is not None:
             due.append(self.aggregation.wake_at())
+        if self._extension is not None:
+            due.append(self._extension.wake_at())
         return min(due)
 
     def _woke(self, now: float) -> None:
@@ -544,6 +552,8 @@ class JobMachine:
         self.committee_change.woke(self.value, now, is_aggregator=self.aggregation is not None)
         self._upkeep.woke(self.value, now, is_aggregator=self.aggregation is not None)
         self.succession.woke(now)
+        if self._extension is not None:
+            self._extension.woke(now)
 
     # --- the register ----------------------------------------------------------------------------
     def _refresh(self, now: float) -> None:
@@ -650,7 +660,7 @@ class JobMachine:
                 self._announcement.pass_on(value)
             return
         if self.aggregation is not None:
-            if before is not None and before.progress[:-1] == value.progress[:-1]:
+            if before is not None and (before.achieved, before.epoch) == (value.achieved, value.epoch):
                 self.aggregation.holders_changed(value, now)
             else:
                 self.aggregation.begin(value, now)
@@ -689,6 +699,7 @@ class JobMachine:
         if isinstance(self.participant, Participant):
             self._volunteering.follow(value)
         self.committee_change.consider(value, now, is_aggregator=self.aggregation is not None)
+        self._follow_extension(now)
         if self.is_passive or self.job.is_paused:
             self._claims.stop()
             return
@@ -699,6 +710,17 @@ class JobMachine:
             self._on_claimed(Committed(value, is_ours=True), now)
         elif self.aggregation is None:
             self._consider_claim(now)  # an earlier process of this site held the epoch
+
+    def _follow_extension(self, now: float) -> None:
+        """Have the register take the extension of the job's document. A region's job ends with the whole job."""
+        if self.job.extension == NO_EXTENSION or self.value is None or self.is_over or self.whole is not None:
+            return
+        if self._extension is None:
+            from agent.logic.federation.job_extension import Extension  # noqa: PLC0415 - few jobs are extended
+
+            env = JobEnv(self.job, self._me, self._outbox, self._context)
+            self._extension = Extension(env, self.register, self._adopt)
+        self._extension.follow(self.job.extension, self.value, now, is_aggregator=self.aggregation is not None)
 
     def _pause(self, event: Paused, now: float) -> None:
         """Stop, or go on as after a start of this site: the first site that resumes claims the next epoch."""

@@ -29,6 +29,7 @@ from agent.logic.federation.state import effect_queue, tombstone
 from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.effect_queue import LivingSites
 from agent.logic.federation.state.events import JobEffect, JobEvent, Metrics
+from agent.logic.federation.state.job_register_transitions import length_of
 from agent.logic.federation.state.region import RegionContext, RegionPlace, region_of, regional
 from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS, SUM_KEY
 from agent.logic.federation.state.tombstone import Tombstone
@@ -45,7 +46,7 @@ from agent.logic.training.job_spec_fields import terms_digest, with_terms
 from agent.logic.training.minimum_privacy import MinimumPrivacy, floor_refusal
 from agent.logic.training.recipe_permission import recipe_refusal
 from agent.wire.capability_levels import Capability, supports
-from agent.wire.catalog_documents import Job, Key, ModelVersion
+from agent.wire.catalog_documents import NO_EXTENSION, Job, JobLength, Key, ModelVersion
 from agent.wire.documents.kinds import capability_for_job
 from agent.wire.membership_records import SiteRecord
 from agent.wire.messagepack_codec import pack
@@ -339,6 +340,25 @@ class SiteJobContext:
         identity = self._identity_of(site)
         return identity is not None and is_within(identity.claims.jurisdiction, job.residency, self._identities.groups)
 
+    def check_extension(self, job: Job) -> None:
+        """Check that the job and the sites allow the ``extension`` of its new document.
+
+        Raises:
+            Refused: they do not.
+        """
+        from agent.logic.federation.job_extension import check_extension  # noqa: PLC0415 - few jobs are extended
+
+        if job.extension == NO_EXTENSION:  # an older command has paused or cancelled the job
+            return
+        older = [
+            self.name(site)
+            for site, member in self._swim.members().items()
+            if not supports(member.record, Capability.SPLITS_JOBS)
+            and self.may_hold(job, site)
+            and not self.is_gone(site)
+        ]
+        check_extension(job, sorted(older))
+
     def _can_check_signature(self, record: SiteRecord, job: Job) -> bool:
         is_publishers = self._catalog.needs_of(Key("job", job.id)) >= Capability.PUBLISHERS
         return not is_publishers or supports(record, Capability.PUBLISHERS)
@@ -504,6 +524,12 @@ class SiteJobs:
         """The job from the catalog of which this is a region's part; any other job itself."""
         whole = next((job_id for job_id, part in self._regions.items() if part == job.id), None)
         return job if whole is None else self.machines[whole].job
+
+    def length_of(self, job: Job) -> JobLength:
+        """The present rounds and passes of the job; for a region's part, those of the whole job."""
+        whole = self.whole_of(job)
+        machine = self.machines.get(whole.id)
+        return length_of(whole, None if machine is None else machine.value)
 
     def cycle_of(self, job: Job) -> int:
         """The present cycle of a standing job; 0 for any other job."""

@@ -109,7 +109,18 @@ from agent.logic.site.upgrade import SiteUpgrade
 from agent.logic.training.job_spec_fields import require_same_terms
 from agent.wire.backup_messages import BackupPieceRequest, BackupsRequest, DropBackups, HoldBackup
 from agent.wire.capability_levels import BITS_FOR_OLDER_SITES, OWN_LEVEL
-from agent.wire.catalog_documents import Body, Document, FleetSettings, Job, Release, Review, Reviewer, Stamp, Submitter
+from agent.wire.catalog_documents import (
+    NO_EXTENSION,
+    Body,
+    Document,
+    FleetSettings,
+    Job,
+    Release,
+    Review,
+    Reviewer,
+    Stamp,
+    Submitter,
+)
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.documents.publisher import KeyClaim, Publisher
 from agent.wire.erasure_messages import ErasureOrdered, ErasureRecords, OrdersRequest, SecretsRequest
@@ -758,6 +769,8 @@ class Site:
                 known = self.catalog.get(key_of(body))
                 if isinstance(body, Job) and known is not None and isinstance(known.body, Job):
                     require_same_terms(body, known.body)
+                    if body.extension != known.body.extension:
+                        self._job_context.check_extension(body)
             self._check_publishers(list(zip(documents, bodies, strict=True)), now)
         except AtollError as error:
             return [str(error)] * len(documents)
@@ -837,6 +850,8 @@ class Site:
             self._job_effects(self.site_jobs.step(body.id, job.Cancelled(), now), now)
         else:
             self._job_effects(self.site_jobs.pause(body, now), now)
+            if body.extension != NO_EXTENSION:
+                self._job_effects(self.site_jobs.step(body.id, job.Extended(body.extension), now), now)
 
     def catalog_changed(self, now: float) -> None:
         """See ``MembersHost``."""

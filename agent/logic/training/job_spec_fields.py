@@ -1,4 +1,4 @@
-"""A job's terms: everything in its document except the fields that pausing, resuming and cancelling change.
+"""A job's terms: everything in its document except the fields that pause, cancel or extend it.
 
 Rule: a site keeps the first terms that it sees for a job. Sites that keep different terms never share a secure sum,
 because each key in a sum names its site's terms.
@@ -8,7 +8,7 @@ from dataclasses import replace
 from hashlib import sha256
 
 from agent.foundation.errors import Refused
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import NO_EXTENSION, Job
 from agent.wire.messagepack_codec import pack
 
 
@@ -19,7 +19,7 @@ def terms_digest(job: Job) -> bytes:
     they pause a job.
     """
     terms = replace(job, is_paused=False, is_cancelled=False, begin_by_s=0, submitted_ms=0)
-    terms = replace(terms, publish_if_worse=False, is_start_altered=False)
+    terms = replace(terms, publish_if_worse=False, is_start_altered=False, extension=NO_EXTENSION)
     return sha256(b"atoll job terms 1\0" + pack(terms)).digest()
 
 
@@ -33,7 +33,13 @@ def sum_terms_digest(job: Job) -> bytes:
 
 def with_terms(job: Job, first: Job) -> Job:
     """``job`` with the terms of its ``first`` document."""
-    return replace(first, is_paused=job.is_paused, is_cancelled=job.is_cancelled, begin_by_s=job.begin_by_s)
+    return replace(
+        first,
+        is_paused=job.is_paused,
+        is_cancelled=job.is_cancelled,
+        begin_by_s=job.begin_by_s,
+        extension=job.extension,
+    )
 
 
 def require_same_terms(job: Job, known: Job) -> None:
@@ -46,8 +52,8 @@ def require_same_terms(job: Job, known: Job) -> None:
         raise Refused(
             f"job {job.id} is submitted already, with another job spec",
             why=(
-                "a job can only be paused, resumed and cancelled: sites have agreed to its job spec, and their privacy "
-                "relies on it"
+                "a job can only be paused, resumed, extended and cancelled: sites have agreed to its job spec, and "
+                "their privacy relies on it"
             ),
             mend="submit a new job",
         )

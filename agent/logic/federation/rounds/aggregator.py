@@ -120,8 +120,10 @@ from agent.logic.federation.state.job_register_transitions import (
     finish,
     go_on_alone,
     initialise,
+    length_of,
     together,
     under,
+    unless_extended,
 )
 from agent.logic.federation.state.metric_averaging import metrics_of_round, pooled_counts
 from agent.logic.federation.state.sum_results import Stall, SumOutcome
@@ -181,7 +183,7 @@ _WORST_FIRST = ("withdrawn", "training", "offered", "invited", "fetched", "out")
 class Aggregator:
     """One epoch as the aggregator."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 - one statement a part
         self, env: JobEnv, parts: SharedParts, value: JobValue, adopt: Callable[[JobValue, float], None]
     ) -> None:
         """Nothing happens before ``begin``.
@@ -225,6 +227,8 @@ class Aggregator:
         self._is_alone = False
         """This site makes every range itself."""
         self._made: tuple[Digest, Contributions] | None = None
+        self._completed_at: dict[int, float] = {}
+        """When this aggregator completed the last two rounds; round 0 makes the first parameters."""
         # The result of the job.
         self._result: Digest | None = None
         """The parameters to export; None until they are chosen, which with ``patience`` waits for the evaluation."""
@@ -291,6 +295,7 @@ class Aggregator:
             self._between_rounds(plan, now)
         elif value.state == "resting":
             self.phase = "resting"
+            self._completed_at = {}
             self._cohort.open(now)
             self._row_poll.begin(value, now)
         elif value.parameters is None:
@@ -535,7 +540,7 @@ class Aggregator:
             self.begin(self._value, now)
 
     def holders_changed(self, value: JobValue, now: float) -> None:
-        """Handle a change of the committee; the round goes on."""
+        """Handle a change of the committee, or an extension of the job; the round goes on."""
         self._value = value
         self._replication.look_again(now)
 
@@ -902,6 +907,7 @@ class Aggregator:
         self._blob_pins.made(digest)
         self._outbox.emit(Label(digest, self._job.residency, self.phase == "initialising"))
         if self.phase == "initialising":
+            self._completed_at = {self._value.round: now}
             self._secure((digest,), initialise(digest, self.epoch, operation), now)
         elif self.phase == "exporting":
             self._exported, self._of_export = (digest, size), of_export
@@ -922,7 +928,7 @@ class Aggregator:
         if carried is not None:
             self._blob_pins.made(carried)
             self._outbox.emit(Label(carried, self._job.residency))
-        content = self._round_contributions(parameters, carried, now)
+        content = replace(self._round_contributions(parameters, carried, now), took_ms=self._time_round(now))
         if summed is not None:
             content = replace(
                 content,
@@ -934,7 +940,7 @@ class Aggregator:
             )
         metrics = self._competing_metrics(content)
         is_stalled = has_stalled(self._job, value.best, value.round, metrics)
-        rounds = round_ if is_stalled else value.cycle.after + self._job.rounds
+        rounds = round_ if is_stalled else value.cycle.after + length_of(self._job, value).rounds
         goes_on = not value.cycle.is_last(self._job)
         kept = carried if round_ < rounds or goes_on else None  # no round follows the last
         whole = replace(content, carried=kept)
@@ -956,6 +962,7 @@ class Aggregator:
             coverage_by=self._job.coverage_by,
             may_fall_back=bool(self._job.repeat) and not self._job.trees,  # which fall back to their last forest
         )
+        change = unless_extended(change, value.extension)
         by_site = None
         if self._job.evaluate_only:  # the sites have evaluated the result already
             metrics, findings, of_sites = of_only_round(whole)
@@ -964,6 +971,16 @@ class Aggregator:
             change = together(change, end)
         named = tuple(blob for blob in (parameters, digest, kept, by_site) if blob is not None)
         self._secure(named, change, now)
+
+    def _time_round(self, now: float) -> int:
+        """Note that the open round is complete, and return ``Contributions.took_ms``."""
+        before = self._value.round
+        began_at = self._completed_at.get(before)
+        self._completed_at = {before + 1: now}
+        if began_at is None:
+            return 0
+        self._completed_at[before] = began_at  # the commit may fail
+        return max(1, round(1000 * (now - began_at)))
 
     def _round_contributions(self, parameters: Digest, carried: Digest | None, now: float) -> Contributions:
         """Return the record of who has contributed what to the open round."""

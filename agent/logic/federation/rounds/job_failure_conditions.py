@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.update_collection import NO_ANSWER, CohortMember
-from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.logic.federation.state.job_register_transitions import JobValue, length_of
 from agent.wire.catalog_documents import Job
 
 GIVEN_UP_S = 20.0
@@ -43,7 +43,8 @@ def over_because(job: Job, value: JobValue, unix_s: float) -> str:
         return ""
     day = datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%d %H:%M UTC")
     if at == job.end_by_s:
-        return f"its end date, {day}, has passed after {value.round} of {value.cycle.after + job.rounds} rounds"
+        rounds = value.cycle.after + length_of(job, value).rounds
+        return f"its end date, {day}, has passed after {value.round} of {rounds} rounds"
     return f"no round was made by {day}, its latest start date"
 
 

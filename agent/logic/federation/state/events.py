@@ -9,7 +9,7 @@ from agent.foundation.state_machine_interface import Woke
 from agent.logic.bundles.answer_checks import AnswerForm, CheckedRows, Reaction
 from agent.logic.bundles.error_summary import Cause
 from agent.logic.federation.state.job_register_transitions import Evaluation, JobValue
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import Job, JobLength
 from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.mesh_calls import Call, MetricCounts, Reply, Summand
@@ -231,6 +231,12 @@ class Paused(Struct):
     """The document's date by which the job has to begin; it may be later after a pause."""
 
 
+class Extended(Struct):
+    """The job's document asks for more rounds or passes."""
+
+    length: JobLength
+
+
 class ReplaceMember(Struct):
     """An operator replaces the committee member ``gone``, which does not come back, by ``by``."""
 
@@ -312,6 +318,7 @@ JobEvent = (
     | Persisted
     | Cancelled
     | Paused
+    | Extended
     | ReplaceMember
     | Masked
     | SharesOpened

@@ -22,7 +22,7 @@ from agent.logic.bundles.answer_checks import AnswerForm, CheckedRows
 from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.logic.election.committee_reconfiguration import GENERATION_JUMP, CommitteeRoster, Members, released, replaced
 from agent.logic.election.proposer import Refusal
-from agent.wire.catalog_documents import ROUNDS_MAX, SUM_SITES_MAX, BlobDigest, Job
+from agent.wire.catalog_documents import NO_EXTENSION, ROUNDS_MAX, SUM_SITES_MAX, BlobDigest, Job, JobLength
 from agent.wire.data_report import DataCheck
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.membership_records import Counter, Name, Site
@@ -42,6 +42,7 @@ EPOCH_JUMP = 2**20
 """Added to the epoch after the loss of a majority, so that it is above all that the lost members may decide."""
 ONE_FIELD = b"\x91"
 """The first byte of a MessagePack array with one element."""
+TWO_FIELDS = b"\x92"
 
 Operation = Annotated[bytes, AtMost(48)]
 Metrics = tuple[tuple[str, float], ...]
@@ -257,11 +258,14 @@ class JobValue(Struct):
     """An older site that writes drops them; it takes no part in a job that ``is_split``."""
     ledger: BlobDigest | None = omitted(None)
     """The ``SampleLedger`` of a job with a shared dataset, after ``round`` rounds."""
+    extension: JobLength = omitted(NO_EXTENSION)
+    """The totals to which the job was extended; see ``length_of``."""
 
     @property
     def progress(self) -> tuple[int, ...]:
         """Never decreases along the register's history; equal means the same state."""
-        return (*self.achieved, self.epoch, self.roster.generation if self.roster else 0)
+        generation = self.roster.generation if self.roster else 0
+        return (*self.achieved, self.epoch, generation, self.extension.rounds + self.extension.passes)
 
     @property
     def achieved(self) -> tuple[int, ...]:
@@ -391,6 +395,11 @@ class Contributions(Struct):
     """``base`` does not follow from the round before, because a cycle begins anew or from an earlier model."""
     at_ms: Counter = omitted(0)
     """When the aggregator completed the round, Unix time; 0 if its release did not record that."""
+    took_ms: Counter = omitted(0)
+    """Time since the round before was completed, on the aggregator's monotonic clock.
+
+    0: not known, because the job was paused or got another aggregator meanwhile.
+    """
 
 
 Change = Callable[[bytes | None], bytes | Refusal]
@@ -411,8 +420,17 @@ class _Moved(Struct):
     value: JobValue
 
 
+class _Extended(Struct):
+    """As ``_Moved``, for an extended job, which an older aggregator would end after the rounds of its document."""
+
+    value: JobValue
+    form: Literal["extended"] = "extended"
+
+
 def encode_value(value: JobValue) -> bytes:
     """The bytes of ``value`` in a register."""
+    if value.extension != NO_EXTENSION:
+        return pack(_Extended(value))
     return pack(value) if value.roster is None else pack(_Moved(value))
 
 
@@ -423,6 +441,8 @@ def decode(value: bytes | None) -> JobValue | None:
         return None
     if value[:1] == ONE_FIELD:
         return unpack(_Moved, value).value
+    if value[:1] == TWO_FIELDS:
+        return unpack(_Extended, value).value
     return unpack(JobValue, value)
 
 
@@ -433,6 +453,11 @@ def roster_of(value: bytes) -> CommitteeRoster | None:
     except Malformed:
         return None
     return None if known is None else known.roster
+
+
+def length_of(job: Job, value: JobValue | None) -> JobLength:
+    """Return the job's rounds and passes, with the extension that its register has."""
+    return JobLength(job.rounds, job.passes).longest(NO_EXTENSION if value is None else value.extension)
 
 
 def unbegun(job: Job, me: SiteId) -> JobValue:
@@ -763,6 +788,36 @@ def fail(reason: str, epoch: int, operation: bytes) -> Change:
         return _with(now, operation, state=state, reason=reason[:400], sum=None)
 
     return _fenced(epoch, operation, apply)
+
+
+def extend(length: JobLength, operation: bytes) -> Change:
+    """Make the job at least so long, unless its last round is committed."""
+
+    def apply(now: JobValue) -> JobValue | str:
+        if now.state != "running":
+            return f"the job is {now.state}"
+        longer = now.extension.longest(length)
+        return "the job is extended already" if longer == now.extension else _with(now, operation, extension=longer)
+
+    return _idempotent(operation, apply)
+
+
+def unless_extended(change: Change, known: JobLength) -> Change:
+    """Wrap the commit of a round so that it does not end a job whose extension is no longer ``known``.
+
+    The aggregator then averages the round again, because a last round keeps no state of the outer optimizer.
+    """
+
+    def apply(value: bytes | None) -> bytes | Refusal:
+        after = change(value)
+        if isinstance(after, Refusal) or after == value:
+            return after
+        committed = decode(after)
+        if committed is not None and committed.state != "running" and committed.extension != known:
+            return Refusal("the job was extended meanwhile", value)
+        return after
+
+    return apply
 
 
 def replace_member(job: Job, gone: SiteId, by: SiteId, kept: frozenset[Digest], operation: bytes) -> Change:
