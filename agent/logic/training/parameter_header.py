@@ -17,15 +17,18 @@ LABEL: Final = "atoll"
 """The metadata entry that names the model."""
 CONTROL: Final = "~control/"
 """Prefix of control variates. Tensors are stored in the order of their names, so these follow all others."""
+TIED: Final = " tied to "
+"""A further name of a tied weight is an empty tensor, ``NAME tied to FIRST``, in a job with ``ties_once``. Rules and
+protections of every release pass it on like any tensor."""
 ALIGNMENT: Final = 8
 """The header is padded with spaces so that tensors are aligned in a mapped file."""
 LENGTH_BYTES: Final = 8
 """Size of the header's length, little endian, which comes first."""
 
 
-def header_of(label: str, shapes: Mapping[str, tuple[int, ...]]) -> tuple[bytes, int]:
+def header_of(label: str, shapes: Mapping[str, tuple[int, ...]], **metadata: str) -> tuple[bytes, int]:
     """Return the file's bytes before the tensors, and the tensors' size in bytes."""
-    header: dict[str, object] = {"__metadata__": {LABEL: label}}
+    header: dict[str, object] = {"__metadata__": {LABEL: label, **metadata}}
     at = 0
     for name in sorted(shapes):
         end = at + 4 * math.prod(shapes[name])

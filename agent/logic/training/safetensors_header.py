@@ -13,16 +13,25 @@ from typing import Any, Final
 from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
 from agent.logic.training.parameter_header import LABEL, LENGTH_BYTES
+from agent.wire.limits import BLOB_BYTES_MAX
 
-FILE_BYTES_MAX: Final = 8 << 30
-"""Two billion parameters; a site needs it in memory to train."""
-HEAD_BYTES_MAX: Final = 1 << 20
-"""Some 8,000 tensors. The control process reads it in a few milliseconds."""
+FILE_BYTES_MAX: Final = BLOB_BYTES_MAX
+"""It travels as one blob. A model of 70 billion parameters has 140 GB in bfloat16."""
+HEAD_BYTES_MAX: Final = 16 << 20
+"""Some 130,000 tensors; mixtures of experts that fit into the file have up to 75,000."""
+OLDER_FILE_BYTES_MAX: Final = 8 << 30
+OLDER_HEAD_BYTES_MAX: Final = 1 << 20
+"""These two are the limits of release 0.5."""
+_LIBRARY_HEAD_BYTES_MAX: Final = 100_000_000
+"""No safetensors file has a longer header."""
 TYPE_BYTES: Final = {"F64": 8, "F32": 4, "F16": 2, "BF16": 2, "I64": 8, "I32": 4, "I16": 2, "I8": 1, "U8": 1, "BOOL": 1}
 FORMER_NUMBERS: Final = "atoll.former_numbers"
 """In the metadata of a job's ``start``: for each column whose classes have moved, their former numbers, as JSON."""
 GUARD_TENSOR: Final = "atoll.moved_classes_need_release_0_5"
 """One byte in such a ``start``. Older releases ignore ``FORMER_NUMBERS``, but refuse a tensor that the model lacks."""
+
+UNTIED_FROM: Final = "untied_from"
+"""In the metadata of a result that has a tied weight under each name: the digest of the parameters that travelled."""
 
 
 class StoredTensor(Struct):
@@ -49,6 +58,15 @@ class TensorFile(Struct):
     label: str = ""
     former_numbers: str = ""
     """See ``FORMER_NUMBERS``."""
+    untied_from: str = ""
+    """See ``UNTIED_FROM``."""
+
+    @property
+    def is_large(self) -> bool:
+        """Whether the file or its header is larger than release 0.5 takes."""
+        head = min(tensor.start for tensor in self.tensors.values())
+        size = max(tensor.end for tensor in self.tensors.values())
+        return head > OLDER_HEAD_BYTES_MAX or size > OLDER_FILE_BYTES_MAX
 
     def check_size(self, size: int) -> None:
         """Check that the file has all bytes.
@@ -70,6 +88,9 @@ def parse_tensor_file(content: bytes | memoryview) -> TensorFile:
         Malformed: this is no such file, or has a tensor of a type that models are not trained in.
     """
     length = int.from_bytes(content[:LENGTH_BYTES], "little")
+    if HEAD_BYTES_MAX - LENGTH_BYTES < length <= _LIBRARY_HEAD_BYTES_MAX and content[LENGTH_BYTES:][:1] == b"{":
+        why = f"the limit is {HEAD_BYTES_MAX >> 20} MiB, or some 130,000 tensors"
+        raise Malformed(f"the header of the safetensors file has {length / 2**20:.1f} MiB", why=why)
     if not 0 < length <= min(HEAD_BYTES_MAX, len(content)) - LENGTH_BYTES:
         raise Malformed("it does not begin with the header of a safetensors file")
     start = LENGTH_BYTES + length
@@ -82,7 +103,9 @@ def parse_tensor_file(content: bytes | memoryview) -> TensorFile:
         raise Malformed("the header of the safetensors file is damaged") from None
     if not tensors:
         raise Malformed("the safetensors file has no tensors")
-    return TensorFile(LABEL in about, tensors, label, str(about.get(FORMER_NUMBERS, "")))
+    return TensorFile(
+        LABEL in about, tensors, label, str(about.get(FORMER_NUMBERS, "")), str(about.get(UNTIED_FROM, ""))
+    )
 
 
 def start_label(residency: Iterable[str]) -> str:

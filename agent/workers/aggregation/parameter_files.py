@@ -24,11 +24,12 @@ from numpy.typing import NDArray
 
 from agent.foundation.errors import Malformed
 from agent.logic.training.parameter_header import ALIGNMENT, CONTROL, HEADER_BYTES_MAX, LABEL, header_of
+from agent.wire.limits import BLOB_BYTES_MAX
 
 Floats: TypeAlias = NDArray[np.float32]
 
-FILE_BYTES_MAX = 8 << 30
-"""Two billion parameters; a larger model does not fit into one aggregator."""
+FILE_BYTES_MAX = BLOB_BYTES_MAX
+"""Files are mapped and read block by block, so memory sets no limit. An optimizer's state has several models."""
 DIMENSIONS_MAX = 8
 LABEL_CHARS_MAX = 200
 VALUE_MAX = 1e15

@@ -6,8 +6,10 @@ are ignored. A wrong name must not leave a part of the model random, so each par
 shared between the sites.
 """
 
+import mmap
+import os
 import re
-import warnings
+import weakref
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
@@ -18,28 +20,19 @@ from torch import Tensor, nn
 from agent.foundation.errors import Malformed
 from agent.logic.bundles.base_folder import VOCABULARY_TENSOR
 from agent.logic.training.code_report_filter import BASE_DIFFERS
-from agent.logic.training.safetensors_header import StoredTensor, parse_tensor_file
+from agent.logic.training.safetensors_header import parse_tensor_file
 from agent.logic.training.trainer_messages import AttemptFailed
+from agent.workers.training.mapped_tensors import PIECE_VALUES, TYPES, view_of
 from agent.workers.training.state_dicts import is_shared
 
-TYPES: Final = {
-    "F64": torch.float64,
-    "F32": torch.float32,
-    "F16": torch.float16,
-    "BF16": torch.bfloat16,
-    "I64": torch.int64,
-    "I32": torch.int32,
-    "I16": torch.int16,
-    "I8": torch.int8,
-    "U8": torch.uint8,
-    "BOOL": torch.bool,
-}
 OLD_NAMES: Final = {".gamma": ".weight", ".beta": ".bias"}
 """The names of LayerNorm's tensors in files that were converted from TensorFlow, such as BERT's."""
 SHOWN = 3
 FIRST_VALUES = 64
 ORIGINAL: Final = ".original_module."
 """In the names of a layer that peft has replaced by a copy for training."""
+_MAP_NORESERVE: Final = 0x4000
+"""Linux ``include/uapi/asm-generic/mman.h``. Without it, no file above the machine's memory can be mapped privately."""
 _COPY: Final = re.compile(r"\.modules_to_save\.[^.]+\.")
 _WRAPPERS: Final = re.compile(
     r"(?<![^.])(base_model\.model|base_layer|original_module|token_adapter|modules_to_save\.[^.]+)\."
@@ -49,8 +42,10 @@ _WRAPPERS: Final = re.compile(
 class BaseModel:
     """The tensors of a job's base file."""
 
-    def __init__(self, content: memoryview, *, is_folder: bool = False) -> None:
+    def __init__(self, content: memoryview, *, is_folder: bool = False, descriptor: int | None = None) -> None:
         """``content``: the mapped file. ``is_folder``: it was packed from one, which the code can open.
+
+        ``descriptor``: of the file, so that models can use a large one in place; the caller may close it.
 
         Raises:
             Malformed: it is not a safetensors file.
@@ -58,6 +53,9 @@ class BaseModel:
         self._content, self._is_folder = content, is_folder
         found = parse_tensor_file(content)
         found.check_size(len(content))
+        self._descriptor = os.dup(descriptor) if descriptor is not None and found.is_large else None
+        if self._descriptor is not None:
+            weakref.finalize(self, os.close, self._descriptor)
         self._tensors = {**found.tensors}
         self.files: dict[str, memoryview] = {}
         """The folder's vocabularies, by name."""
@@ -94,11 +92,10 @@ class BaseModel:
         has_read = self._is_folder and any(
             self._holds(name, state[own]) and _is_learned(state[own]) for own, name in sources.items()
         )
-        if has_read:
-            self._fill(_outside_transformers(model, state), sources, filled)
-        else:
+        if not has_read:
             _refuse_derived_adapters(model)
-            self._fill(state, sources, filled)
+        unread = _outside_transformers(model, state) if has_read else state
+        self._fill(unread, sources, filled, self._find_mappable(state, sources, shared) & unread.keys())
         for name, parameter in model.named_parameters():
             if parameter.data_ptr() in shared:
                 continue
@@ -140,25 +137,54 @@ class BaseModel:
         stored = self._tensors[name]
         if stored.shape != place.shape or not place.numel():
             return False
-        found, own = self._view(stored).flatten(), place.detach().flatten()
+        found, own = view_of(self._content, stored).flatten(), place.detach().flatten()
         # The first values settle it for nearly all tensors that differ.
-        return all(torch.equal(found[:end].to(own), own[:end]) for end in (FIRST_VALUES, None))
+        pieces = (slice(FIRST_VALUES), *(slice(at, at + PIECE_VALUES) for at in range(0, len(own), PIECE_VALUES)))
+        return all(torch.equal(found[piece].to(own), own[piece]) for piece in pieces)
 
     @torch.no_grad()
-    def _fill(self, state: Mapping[str, Tensor], sources: Mapping[str, str], filled: Collection[int]) -> None:
+    def _fill(
+        self, state: Mapping[str, Tensor], sources: Mapping[str, str], filled: set[int], mappable: Collection[str]
+    ) -> None:
+        content = self._map_privately() if mappable else self._content
         for own, name in sources.items():
-            if own in state and state[own].numel():
-                state[own].copy_(self._view(self._tensors[name]))
+            if own in mappable:
+                state[own].data = view_of(content, self._tensors[name])
+                filled.add(state[own].data_ptr())
+            elif own in state and state[own].numel():
+                state[own].copy_(view_of(self._content, self._tensors[name]))
         for own, place in state.items():  # peft's copy of a tied weight is not tied
             original = state.get(_COPY.sub(ORIGINAL, own), place)
             if place.data_ptr() not in filled and original.data_ptr() in filled:
                 place.copy_(original)
 
-    def _view(self, stored: StoredTensor) -> Tensor:
-        content = self._content[stored.start : stored.end]
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # the file cannot be written to, and is not
-            return torch.frombuffer(content, dtype=TYPES[stored.dtype]).reshape(stored.shape)
+    def _find_mappable(
+        self, state: Mapping[str, Tensor], sources: Mapping[str, str], shared: Collection[int]
+    ) -> set[str]:
+        """Return the frozen parameters that can stay in the file, where they take no memory of the process.
+
+        Those of a small file are copied, as released: some kernels round differently at another alignment.
+        """
+        if self._descriptor is None:
+            return set()
+        users = Counter(tensor.untyped_storage().data_ptr() for tensor in {id(t): t for t in state.values()}.values())
+        return {
+            own
+            for own, name in sources.items()
+            if isinstance(place := state.get(own), nn.Parameter)
+            and place.is_cpu
+            and place.is_contiguous()
+            and place.dtype == TYPES[self._tensors[name].dtype]
+            and self._tensors[name].start % place.element_size() == 0
+            and place.data_ptr() not in shared
+            and users[place.untyped_storage().data_ptr()] == 1
+        }
+
+    def _map_privately(self) -> memoryview:
+        """Map the file for one model. Pages that its code changes are copied, so no other model sees that."""
+        assert self._descriptor is not None, "nothing is mappable without it"
+        flags = mmap.MAP_PRIVATE | _MAP_NORESERVE
+        return memoryview(mmap.mmap(self._descriptor, 0, flags, mmap.PROT_READ | mmap.PROT_WRITE))
 
 
 def _trained_names(state: Mapping[str, Tensor], shared: Collection[int]) -> set[str]:

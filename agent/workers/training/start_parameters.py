@@ -5,15 +5,20 @@ from collections.abc import Collection, Mapping, Sequence
 import torch
 from torch import nn
 
+from agent.foundation.errors import Malformed
 from agent.logic.training.code_report_filter import START_DIFFERS
-from agent.logic.training.safetensors_header import GUARD_TENSOR
+from agent.logic.training.parameter_header import TIED
+from agent.logic.training.safetensors_header import GUARD_TENSOR, parse_tensor_file
 from agent.logic.training.trainer_messages import AttemptFailed
+from agent.workers.training.mapped_tensors import view_of
 from agent.workers.training.state_dicts import is_shared
 
 NAMES_SHOWN = 3
 
 
-def start_from(content: bytes, model: nn.Module, share: Sequence[str], class_counts: Collection[int] = ()) -> None:
+def start_from(
+    content: bytes | memoryview, model: nn.Module, share: Sequence[str], class_counts: Collection[int] = ()
+) -> None:
     """Copy the tensors of a safetensors file into the model.
 
     The file must have exactly the tensors that the job shares. Others would not reach the sites, and missing ones would
@@ -22,13 +27,12 @@ def start_from(content: bytes, model: nn.Module, share: Sequence[str], class_cou
     Raises:
         AttemptFailed: names or shapes differ; the text says which.
     """
-    from safetensors import SafetensorError  # noqa: PLC0415 - few jobs need it
-    from safetensors.torch import load  # noqa: PLC0415
-
     try:
-        given = load(content)
-    except SafetensorError as error:
+        header = parse_tensor_file(content)
+        header.check_size(len(content))
+    except Malformed as error:
         raise _differs(f"it is no safetensors file: {error}", "name another one") from None
+    given = {name: view_of(content, stored) for name, stored in header.tensors.items() if TIED not in name}
     given.pop(GUARD_TENSOR, None)
     state = model.state_dict()
     shared = {name: tensor for name, tensor in state.items() if is_shared(name, share)}

@@ -2,18 +2,29 @@
 
 All tensors travel as float32 and return in their own type, because a mean is computed from them: also counters of
 BatchNorm, masks, and half precision. Integers are rounded after the mean.
+
+For a tensor in half precision, the round's parameters are its master copy (Micikevicius et al. 2018). The model gets
+them rounded, and its update is the master copy plus what training has changed. Otherwise each round would round away
+the steps of the mean and of the outer optimizer that are smaller than half a unit in the last place.
 """
 
-from collections.abc import Collection, Sequence
+import warnings
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
+from typing import Any, BinaryIO
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _NormBase
 
 from agent.logic.training.code_report_filter import CANNOT_TRAVEL, NOTHING_SHARED
+from agent.logic.training.parameter_header import TIED
 from agent.logic.training.trainer_messages import AttemptFailed
-from agent.workers.aggregation.parameter_files import Floats, Parameters, check_finite, check_like
+from agent.workers.aggregation.parameter_files import Floats, Parameters, check_finite, check_like, head_of
+from agent.workers.training.mapped_tensors import PIECE_VALUES
+
+HALF_TYPES = (torch.bfloat16, torch.float16)
 
 
 def parameters_of(model: nn.Module, label: str, share: Sequence[str] = ()) -> Parameters:
@@ -22,10 +33,80 @@ def parameters_of(model: nn.Module, label: str, share: Sequence[str] = ()) -> Pa
     Raises:
         AttemptFailed: float32 cannot hold a tensor, or nothing is shared; the text names it.
     """
-    shared = {name: tensor for name, tensor in model.state_dict().items() if is_shared(name, share)}
+    shared = shared_state(model, share)
+    return Parameters(label, {name: _as_float32(name, tensor) for name, tensor in shared.items()})
+
+
+def shared_state(model: nn.Module, share: Sequence[str], *, ties_once: bool = False) -> dict[str, Tensor]:
+    """Return the model's own tensors that travel, by their names in a file; raises as ``parameters_of``.
+
+    ``ties_once``: see ``TIED``.
+    """
+    shared = {name: _dense(name, tensor) for name, tensor in model.state_dict().items() if is_shared(name, share)}
     if not shared:
         raise AttemptFailed(NOTHING_SHARED, why=f"it has {', '.join(model.state_dict())}", summary=NOTHING_SHARED)
-    return Parameters(label, {name: _as_float32(name, tensor) for name, tensor in shared.items()})
+    first_names: dict[int, str] = {}
+    for name, parameter in model.named_parameters(remove_duplicate=False) if ties_once else ():
+        if name in shared and (first := first_names.setdefault(id(parameter), name)) != name:
+            del shared[name]
+            shared[f"{name}{TIED}{first}"] = torch.empty(0)
+    return shared
+
+
+def write_state(
+    state: Mapping[str, Tensor], label: str, file: BinaryIO | None, start: Parameters | None = None
+) -> None:
+    """Write ``shared_state`` as parameters, a piece at a time; without a file, only check it.
+
+    ``start``: the parameters from which the model was trained.
+
+    Raises:
+        AttemptFailed: as ``parameters_of``.
+        Malformed: a tensor is not finite.
+    """
+    if file is not None:
+        file.write(head_of(_outline(state, label))[0])
+    for name in sorted(state):
+        for piece in _pieces(name, state[name], start):
+            check_finite(Parameters(label, {name: piece}))
+            if file is not None:
+                file.write(piece.data)
+
+
+def trained_state(model: nn.Module, start: Parameters, share: Sequence[str]) -> dict[str, Tensor]:
+    """Return ``shared_state`` in the layout of the round's parameters, which all sites must follow."""
+    return shared_state(model, share, ties_once=any(TIED in name for name in start.tensors))
+
+
+def update_of(model: nn.Module, start: Parameters, share: Sequence[str]) -> Parameters:
+    """Return in memory what ``write_state`` writes of a model that was trained from ``start``."""
+    tensors = {
+        name: np.concatenate([*_pieces(name, tensor, start)]).reshape(tensor.shape)
+        for name, tensor in trained_state(model, start, share).items()
+    }
+    return Parameters(start.label, tensors)
+
+
+def _pieces(name: str, tensor: Tensor, start: Parameters | None) -> Iterator[Floats]:
+    pieces = tensor.detach().reshape(-1).split(PIECE_VALUES)
+    master = start.tensors.get(name) if start is not None and tensor.dtype in HALF_TYPES else None
+    if master is None or master.shape != tensor.shape:  # the control process refuses another layout
+        yield from (_as_float32(name, piece) for piece in pieces)
+        return
+    for piece, before in zip(pieces, _view(master).reshape(-1).split(PIECE_VALUES), strict=True):
+        change = piece.cpu().float() - before.to(tensor.dtype).float()
+        yield (before + change).numpy()
+
+
+def _outline(state: Mapping[str, Tensor], label: str) -> Parameters:
+    """Return parameters with these names and shapes that take no memory."""
+    return Parameters(label, {name: np.broadcast_to(np.float32(0), tensor.shape) for name, tensor in state.items()})
+
+
+def _view(values: Floats) -> Tensor:
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # a mapped file cannot be written to, and is not
+        return torch.from_numpy(values)
 
 
 def personal_of(model: nn.Module, label: str, share: Sequence[str]) -> Parameters:
@@ -47,7 +128,7 @@ def set_parameters(model: nn.Module, parameters: Parameters, label: str, share: 
     Raises:
         Malformed: wrong layout, or not finite.
     """
-    check_like(parameters, parameters_of(model, label, share))
+    check_like(parameters, _outline(trained_state(model, parameters, share), label))
     check_finite(parameters)
     fill(model, parameters)
 
@@ -57,7 +138,9 @@ def fill(model: nn.Module, parameters: Parameters) -> None:
     state = model.state_dict()
     with torch.no_grad():
         for name, tensor in parameters.tensors.items():
-            value, place = torch.from_numpy(tensor.copy()), state[name]
+            if TIED in name:  # it has been filled under its first name
+                continue
+            value, place = _view(tensor), state[name]
             place.copy_(value if place.is_floating_point() else value.round())
 
 
@@ -109,11 +192,15 @@ def is_shared(name: str, share: Sequence[str]) -> bool:
     return not share or any(fnmatchcase(name, pattern) for pattern in share)
 
 
-def _as_float32(name: str, tensor: object) -> Floats:
+def _dense(name: str, tensor: Any) -> Tensor:
     if not isinstance(tensor, Tensor) or tensor.is_complex() or tensor.layout != torch.strided:
         kind = getattr(tensor, "dtype", type(tensor).__name__)
         raise _unfit(name, f"it is {kind}, not a dense tensor of real numbers")
-    values = tensor.detach().cpu().to(torch.float32, copy=True)
+    return tensor
+
+
+def _as_float32(name: str, tensor: Tensor) -> Floats:
+    values = _dense(name, tensor).detach().cpu().to(torch.float32, copy=True)
     if not tensor.is_floating_point() and not torch.equal(values.to(tensor.dtype), tensor.cpu()):
         raise _unfit(name, "its integers are too large for float32")
     return values.numpy()
