@@ -1,21 +1,32 @@
-"""Prepares a trainer for ``torch.distributed``, as torchrun does.
+"""Prepares a trainer for ``torch.distributed``, as torchrun does, and keeps its process group.
+
+A process group ends with its round, unless something that outlives the round needs it: a kept model, or the shards of
+one. The job's own calls of ``init_process_group`` and ``destroy_process_group`` then do nothing.
 
 Source: "Environment Variables" in PyTorch's documentation of torchrun.
 """
 
+import functools
 import os
 import resource
 import socket
-from collections.abc import Iterable
+import warnings
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-from torch import distributed
+import torch
+from torch import distributed, nn
 from torch.distributed import device_mesh
 
 from agent.logic.training.trainer_messages import AttemptFailed, Rank
 from agent.workers.sandbox.host_network import close_unconnected_sockets, interface
 from agent.workers.sandbox.job_network_namespace import enter_network, make_network
 from agent.workers.sandbox.sandbox import prepare_for_threads
+from agent.workers.training.sharded_tensors import has_shards
+from agent.workers.training.site_permissions import PERMISSIONS
 
 PORT = 29500
 """torchrun's default. Nothing else is in the processes' network."""
@@ -23,7 +34,88 @@ PORT = 29500
 
 OPEN_FILES_MAX = 1024
 """Each may be a connection, whose buffers are the kernel's memory."""
+_GLOO_INSTEAD = "the processes are connected by gloo; NCCL needs a GPU for each, and [training.code] nccl at this site"
 _NEEDS_OPEN_NETWORK = "its operator can open the network for approved code: see docs/operate/many-machines.md"
+
+
+@dataclass(slots=True)
+class _GroupUse:
+    """What needs the default process group."""
+
+    processes: int = 1
+    is_kept: bool = False
+    model: nn.Module | None = None
+    """The one that the job's code is training."""
+
+    def is_needed(self) -> bool:
+        is_sharded = self.model is not None and has_shards(self.model)
+        return distributed.is_initialized() and (self.is_kept or is_sharded)
+
+
+_use = _GroupUse()
+
+
+def count_processes() -> int:
+    """Return how many processes train the model together."""
+    return _use.processes
+
+
+def connect() -> None:
+    """Connect the processes, unless the job's code has done that, and keep them connected from now on."""
+    _use.is_kept = True
+    if not distributed.is_initialized():
+        start_group()
+
+
+def start_group() -> None:
+    """Make the default process group; all processes must call this together.
+
+    Tensors on GPUs go through NCCL if the site allows it and each process has a GPU of its own, and others through gloo.
+    """
+    if not PERMISSIONS.has_nccl:
+        distributed.init_process_group("gloo")
+        return
+    store, rank, processes = next(distributed.rendezvous("env://"))
+    store = distributed.PrefixStore("atoll", store)
+    has_gpu = torch.cuda.is_available() and distributed.is_nccl_available()
+    store.set(f"gpu {rank}", str(torch.cuda.get_device_properties(None).uuid) if has_gpu else "none")
+    gpus = {store.get(f"gpu {number}") for number in range(processes)} - {b"none"}
+    backend = "cpu:gloo,cuda:nccl" if len(gpus) == processes else "gloo"
+    distributed.init_process_group(backend, store=store, rank=rank, world_size=processes)
+
+
+@contextmanager
+def process_group_for(model: nn.Module, *, is_kept: bool) -> Iterator[None]:
+    """End the process group that the job's code makes in this block, unless the model is kept or gets sharded."""
+    _use.model, _use.is_kept = model, _use.is_kept or is_kept
+    try:
+        yield
+        _use.is_kept = _use.is_kept or _use.is_needed()
+    finally:
+        _use.model = None
+    if distributed.is_initialized() and not _use.is_kept:  # the next round makes it again
+        distributed.destroy_process_group()
+
+
+def _protect_group(processes: int) -> None:
+    """Replace PyTorch's two functions before the job's code imports them by name."""
+    _use.processes = processes
+    initialise, destroy = distributed.init_process_group, distributed.destroy_process_group
+
+    @functools.wraps(initialise)
+    def init_process_group(backend: str | None = None, *args: Any, **kwargs: Any) -> None:
+        if not _use.is_needed():
+            initialise(backend, *args, **kwargs)
+        elif "nccl" in str(backend).lower() and "nccl" not in distributed.get_backend_config():
+            warnings.warn(_GLOO_INSTEAD, stacklevel=2)
+
+    @functools.wraps(destroy)
+    def destroy_process_group(group: distributed.ProcessGroup | None = None) -> None:
+        if not (_use.is_needed() and group in (None, distributed.group.WORLD)):
+            destroy(group)
+
+    for module in (distributed, distributed.distributed_c10d):
+        vars(module).update(init_process_group=init_process_group, destroy_process_group=destroy_process_group)
 
 
 def prepare_rank(rank: Rank, channel: int) -> None:
@@ -59,6 +151,7 @@ def prepare_rank(rank: Rank, channel: int) -> None:
         MASTER_PORT=str(PORT),
         GLOO_SOCKET_IFNAME="lo",
     )
+    _protect_group(rank.processes)
     if distributed.is_gloo_available():
         # The first device lists the machine's PCI devices, which the sandbox does not allow later.
         distributed.ProcessGroupGloo.create_default_device()
@@ -86,6 +179,7 @@ def join_hosts(rank: Rank, folder: Path) -> None:
         MASTER_ADDR=master,
         MASTER_PORT=port,
     )
+    _protect_group(rank.processes)
     prepare_for_threads()
     if rank.network == "open":
         distributed.ProcessGroupGloo.create_default_device()  # as in ``prepare_rank``
