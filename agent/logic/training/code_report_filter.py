@@ -68,6 +68,8 @@ NOT_MERGED: Final = "the trained model cannot be saved as a folder for transform
 NOT_PUBLISHED: Final = "a job cannot publish this model of transformers; atoll job try says why"
 NO_MEMORY: Final = "the job's code needs more memory than there is"
 EXCEEDED: Final = "the job's code exceeded this site's resource limits"
+NO_NCCL: Final = "NCCL is not allowed at this site: use gloo, or ask its operator for [training.code] nccl = true"
+NO_COMPILER: Final = "torch.compile needs [training.code] compile = true at this site, and a job without epsilon"
 COLUMN_UNCLEAR: Final = "the site's data are unclear in a column that the code uses"
 KEEPS_STATISTICS: Final = (
     "with epsilon, no layer may keep statistics of the rows: use LayerNorm or GroupNorm instead of BatchNorm"
@@ -138,6 +140,8 @@ OF_PRIVACY: Final = frozenset(
 SUMMARIES: Final = OF_PRIVACY | frozenset(
     {
         COLUMN_UNCLEAR,
+        NO_NCCL,
+        NO_COMPILER,
         NOTHING_SHARED,
         NO_METRICS,
         NO_MODEL,

@@ -110,7 +110,9 @@ def _refuse_scalars(model: nn.Module) -> None:
     """Also with one process, so that the author learns it before a larger site does."""
     for name, parameter in model.named_parameters():
         if not parameter.dim():
-            raise ValueError(f"the parameter {name!r} cannot be sharded, because it is a scalar; give it the shape (1,)")
+            raise ValueError(
+                f"the parameter {name!r} cannot be sharded, because it is a scalar; give it the shape (1,)"
+            )
 
 
 def _compile(modules: list[nn.Module]) -> None:
