@@ -27,6 +27,7 @@ from agent.foundation.ids import Digest, SiteId, short
 from agent.logic.bundles.error_summary import DISK_FULL, Cause, cause_of, summary_of
 from agent.logic.distribution.fetch_events import FetchNotice, SourceRole
 from agent.logic.federation.state import events as job
+from agent.logic.federation.state.job_register_transitions import JobLength
 from agent.logic.membership.events import SendGossip
 from agent.logic.site.code_permission import NOT_ALLOWED
 from agent.logic.site.site_events_and_effects import (
@@ -63,6 +64,8 @@ from agent.logic.site.site_events_and_effects import (
 from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.logic.training.code_report_filter import COLUMN_UNCLEAR
 from agent.logic.training.egress_policy import full_text
+from agent.logic.training.round_assignment import RoundAssignment
+from agent.logic.training.shard_selection import shared_data_of
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
     LocalData,
@@ -158,6 +161,8 @@ class EffectRunner:
         """``Site.permissions``, set later."""
         self.cycle_of: Callable[[Job], int] = lambda _: 0
         """``SiteJobs.cycle_of``, set later."""
+        self.length_of: Callable[[Job], JobLength] = lambda of: JobLength(of.rounds, of.passes)
+        """``SiteJobs.length_of``, set later."""
         self._fetches: dict[asyncio.Timeout, Digest] = {}
         """The running fetches; each is paused by letting its timeout expire."""
         self._new_rows = NewRowCounts()
@@ -224,6 +229,8 @@ class EffectRunner:
                     self._run(self._forget(digest))
             case job.Train():
                 self._run(self._train(effect))
+            case job.PrefetchShards(the_job, shards):
+                self._trainers.shard_folders.prefetch(the_job, shards)
             case job.CarryRemainder(the_job, round_):
                 self._trainers.gate.carry_rounding_error(the_job, round_)
             case job.Evaluate():
@@ -506,6 +513,8 @@ class EffectRunner:
         allowed, bound = self.permissions(the_job), self.datasets.get(the_job.dataset)
         if "code" not in allowed and not is_asked:
             raise AttemptFailed(NOT_ALLOWED, summary=NOT_ALLOWED)
+        if the_job.shared_name and "data" in allowed:
+            return shared_data_of(the_job)
         if bound is None or "data" not in allowed:
             return None
         samples = self._samples_dir / the_job.dataset / LABELLED
@@ -588,13 +597,28 @@ class EffectRunner:
             seed = int.from_bytes(self._me[:4], "big")
 
             def advanced(said: TrainProgress) -> None:
-                progress = job.Advanced(effect.round, said.done, said.samples, said.is_guess, said.is_queued)
+                progress = job.Advanced(
+                    effect.round, said.done, said.samples, said.is_guess, said.is_queued, said.work, said.is_fetching
+                )
                 self._feed(JobEventReceived(the_job.id, progress))
 
             def train(pay: Pay) -> Awaitable[TrainingResult]:
-                data = self._required_data(the_job)
+                data, length = self._required_data(the_job), self.length_of(the_job)
+                assigned = RoundAssignment(
+                    effect.spans, effect.step, effect.seconds, effect.quota, length.rounds, length.passes
+                )
                 return self._trainers.train(
-                    the_job, data, effect.round, base, seed, carried, advanced, code, effect.whole_round, pay=pay
+                    the_job,
+                    data,
+                    effect.round,
+                    base,
+                    seed,
+                    carried,
+                    advanced,
+                    code,
+                    effect.whole_round,
+                    pay=pay,
+                    assigned=assigned,
                 )
 
             async with self._naming_bad_rows(the_job):
@@ -614,6 +638,8 @@ class EffectRunner:
                     parts,
                     trained.counts,
                     data=report,
+                    spans=trained.spans,
+                    work=trained.work,
                 )
                 self._stored(digest, *parts)
         except (AtollError, OSError) as error:

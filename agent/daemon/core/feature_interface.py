@@ -199,6 +199,7 @@ class Core:
         self.effect_runner.permissions = self.site.permissions
         self.blobs.known_bases = SiteBases(self.site)
         self.effect_runner.cycle_of = self.site.site_jobs.cycle_of
+        self.effect_runner.length_of = self.site.site_jobs.length_of
         self.reloading = Reloading(self.settings, self.config, self._reconfigure)
         self.away: Callable[[], list[tuple[Identity, Endpoint]]] = list
         """Sites that are no longer members because their certificates have expired; set by the feature ``trust``."""

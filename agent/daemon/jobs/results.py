@@ -28,6 +28,7 @@ from agent.logic.federation.state.events import Observed
 from agent.logic.federation.state.job_register_transitions import NO_FINDINGS, JobValue
 from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS
 from agent.logic.site.site_events_and_effects import BlobDamaged, BlobStored
+from agent.logic.training.shard_selection import shared_data_of
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
 from agent.wire.data_report import Columns, DataCheck
@@ -90,6 +91,8 @@ class AdminJobResults:
             return None
         if not self._driver.site.permissions(job) >= {"code", "data"}:
             raise Refused(f"the job may no longer use the dataset {job.dataset!r} here")
+        if job.shared_name:
+            return shared_data_of(job)
         bound = self._datasets[job.dataset]
         require_current(bound.path, bound.residency)
         return bound.local_data()

@@ -25,12 +25,13 @@ from agent.drivers.processes.job_logs import JobLogs, append
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.training.aggregation_process import AggregationProcess
-from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
+from agent.drivers.training.code_resource_monitor import FIRST_CPU_S, LIMITS, CodeLimits, share_done
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.launcher_interface import RoundLauncher
 from agent.drivers.training.privacy_filter_process import PrivacyFilter
 from agent.drivers.training.private_round import READER, WEIGHT, PrivateRound
 from agent.drivers.training.row_files import RowFiles
+from agent.drivers.training.shard_folders import ShardFolders
 from agent.drivers.training.trainer_client import (
     PREPARE_S_MAX,
     JobFiles,
@@ -52,7 +53,9 @@ from agent.logic.training import built_in_metrics
 from agent.logic.training.code_report_filter import ACROSS_ROWS, BAD_ROW, COLUMN_UNCLEAR, NO_EXAMPLE_HERE, START_DIFFERS
 from agent.logic.training.egress_policy import EgressPolicy, withhold
 from agent.logic.training.export_verdict import Verdict, verdict_of
+from agent.logic.training.round_assignment import NO_ASSIGNMENT, RoundAssignment, checked_work
 from agent.logic.training.safetensors_header import HEAD_BYTES_MAX, TensorFile, check_start
+from agent.logic.training.shard_selection import shards_of
 from agent.logic.training.trainer_messages import (
     SILENCE_S_MIN,
     AttemptFailed,
@@ -86,6 +89,7 @@ from agent.logic.training.trainer_messages import (
 from agent.wire.catalog_documents import Job
 from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.mesh_calls import MetricCounts
+from agent.wire.training_work import Span, Work, count_samples
 from agent.wire.worker_settings import NO_DEVICE, DeviceSettings
 
 TRAINERS_MAX = 8
@@ -113,6 +117,10 @@ class TrainingResult(Struct):
     metrics: tuple[tuple[str, float], ...]
     """Metrics of the base parameters; then holdout (samples) and train_s."""
     counts: MetricCounts | None = None
+    spans: tuple[Span, ...] = ()
+    """The samples of a shared dataset that were used."""
+    work: Work | None = None
+    """None if the job's code does not tell, or if that may not leave the site."""
 
 
 class Exported(Struct):
@@ -201,6 +209,7 @@ class Trainers:
         self._slots: dict[str, _Slot] = {}
         self.aggregation = AggregationProcess(self._start_aggregation, self.make_folder)
         self.gate = PrivacyFilter(self._start_gate, self.locate_folder)
+        self.shard_folders = ShardFolders(self.locate_folder)
         self._single_use: dict[WorkerProcess, str] = {}
         """Trainers for a single request, with their job."""
         self._starting: dict[object, str] = {}
@@ -249,6 +258,7 @@ class Trainers:
         *,
         is_noiseless: bool = False,
         pay: Callable[[Plan], Awaitable[None]] = do_nothing,
+        assigned: RoundAssignment = NO_ASSIGNMENT,
     ) -> TrainingResult:
         """Train from ``base`` for one round, as long as it makes progress or the job's ``round_s_max`` allows.
 
@@ -271,7 +281,22 @@ class Trainers:
                 plan = await asyncio.to_thread(load_part(PrivateRound).make_plan, job, rows)
                 await pay(plan)
 
-        async with self._warm_trainer(job, data, code, make_plan) as trainer:
+        policy, waited_s = EgressPolicy.of(job, data), 0.0
+
+        def report(progress: TrainProgress) -> None:
+            samples = assigned.quota or count_samples(assigned.spans) or progress.samples
+            advanced(replace(progress, samples=samples, work=policy.told_work(checked_work(progress.work))))
+
+        def report_wait(after_s: float) -> None:
+            nonlocal waited_s
+            waited_s = after_s
+            # The share must change, or the aggregator takes the site for hung. The cache ends a fetch that stalls.
+            report(TrainProgress(share_done(after_s / FIRST_CPU_S), 1, is_guess=True, is_fetching=True))
+
+        shards = shards_of(assigned.spans)
+        async with self._warm_trainer(job, data, code, make_plan, shards, report_wait) as trainer:
+            if waited_s:
+                report(TrainProgress(0.0, 1, is_guess=True))
             self._clean(job, round)
             room_bytes = await asyncio.to_thread(trainer.room_bytes)
             start = " ".join(path.name for path in (base, carried) if path)
@@ -286,20 +311,25 @@ class Trainers:
                 self._is_trial,
                 plan,
             )
+            request = assigned.added_to(request, waited_s)
             if job.privacy.is_enforced:
-                isolated = await self._train_isolated(job, trainer, request, base, advanced)
+                isolated = await self._train_isolated(job, trainer, request, base, report)
                 await _keep_rows(trainer)
                 return isolated
             await self._require_independent_rows(job, trainer)
-            reply = await self._train(job, trainer, request, (base, carried), advanced)
+            reply = await self._train(job, trainer, request, (base, carried), report)
+            if not job.evaluate_only:
+                assigned.check_used(reply.spans)
             update = self._result(job, request.file)
             await trainer.check_update(update, base, has_controls=job.correction != "none")
             metrics = (*trainer.checked(reply.metrics), ("train_s", reply.train_s))
             await _keep_rows(trainer)
             # Under the trainer's lock, so that the job's code stays suspended.
-            if EgressPolicy.of(job, data).is_guarded:
+            if policy.is_guarded:
                 update = await self.gate.release(job, round, update, base)
-        return TrainingResult(update, trainer.samples, metrics, reply.counts)
+        spans = () if job.evaluate_only else reply.spans
+        samples, work = count_samples(spans) or trainer.samples, policy.told_work(checked_work(reply.work))
+        return TrainingResult(update, samples, metrics, reply.counts, spans, work)
 
     async def _train(
         self,
@@ -615,6 +645,7 @@ class Trainers:
     async def release(self, job_id: str, *, is_paused: bool = False) -> None:
         """End the job's trainers; delete its folder unless the job is paused."""
         folder = self.locate_folder(job_id)
+        self.shard_folders.release(job_id)
         self._starting = {token: job for token, job in self._starting.items() if job != job_id}
         workers = [worker for worker, job in self._single_use.items() if job == job_id]
         if (slot := self._slots.pop(job_id, None)) is not None and slot.trainer is not None:
@@ -664,6 +695,7 @@ class Trainers:
     async def close(self) -> None:
         """End all processes; current and later calls fail."""
         self._is_closed = True
+        self.shard_folders.close()
         self._freed.set()
         await self._fork_server.close()
         trainers = [slot.trainer for slot in self._slots.values() if slot.trainer]
@@ -693,18 +725,24 @@ class Trainers:
         data: LocalData,
         code: JobFiles | None,
         before_use: Callable[[int], Awaitable[None]] = do_nothing,
+        shards: Sequence[int] = (),
+        on_wait: Callable[[float], object] = lambda _: None,
     ) -> AsyncIterator[JobTrainer]:
-        """Lock the job's trainer, start it if necessary and prepare it; ``before_use``: see ``JobTrainer.prepare``."""
+        """Lock the job's trainer, start it if necessary and prepare it.
+
+        ``before_use``: see ``JobTrainer.prepare``. ``shards``, ``on_wait``: see ``ShardFolders.filled``.
+        """
         self._check_open()
         self.memory.check(job.id)
         self.make_folder(job.id)
         slot = self._slots.setdefault(job.id, _Slot())
-        async with self._locked(slot), self._withholding(job, data):
+        filling = self.shard_folders.filled(job, data, shards, on_wait)
+        async with self._locked(slot), filling as readable, self._withholding(job, data):
             self._check_open()
             self._uses += 1
             slot.used = self._uses
             try:
-                trainer = await self._trainer(slot, job, data, await self._own_code(code))
+                trainer = await self._trainer(slot, job, readable, await self._own_code(code))
                 is_loaded = not job.privacy.is_enforced
                 await trainer.prepare(
                     job, self._secret, is_loaded=is_loaded, before_use=before_use, find_alarms=self.find_alarms
@@ -771,7 +809,8 @@ class Trainers:
         Under a floor or in a protected job, own code gets neither rows nor the files that it has written beside rows.
         """
         policy, data = EgressPolicy.of(job, data), _for_result(job, data)
-        folder, outline = RESULT if code and policy.is_guarded else WORK, None
+        is_shared = data is not None and data.is_shared  # every site of the job may have these rows
+        folder, outline = RESULT if code and policy.is_guarded and not is_shared else WORK, None
         if folder == RESULT and data is not None:
             async with self._warm_trainer(job, data, code) as reader:
                 data, outline = None, await reader.outline(policy)
@@ -801,6 +840,9 @@ class Trainers:
         self._check_open()
         self._starting[start := object()] = job.id
         try:
+            if data is not None and data.is_shared:
+                async with self.shard_folders.filled(job, data) as readable:
+                    data = readable  # the shards for validation stay
             own = await self._own_code(code)
             if own is not None and own.files.base is not None:
                 with opened(own.files.base) as base:
@@ -881,7 +923,7 @@ class Trainers:
 
     def _keeps_rows(self, data: LocalData | None) -> bool:
         """True if the job's choice of rows is stored, for the next trainer that reads the data."""
-        return data is not None and data.parts == 1 and not (data.is_shard or self._is_trial)
+        return data is not None and data.parts == 1 and not (data.is_shard or data.is_shared or self._is_trial)
 
     async def _start_aggregation(self) -> WorkerProcess:
         self._check_open()

@@ -279,7 +279,7 @@ class JobTrainer:
         def report(progress: TrainProgress) -> None:
             nonlocal knows_its_progress
             knows_its_progress = True  # the default loop does
-            advanced(TrainProgress(progress.done, self.samples))
+            advanced(TrainProgress(progress.done, self.samples, work=progress.work))
 
         def report_estimate(share: float) -> None:
             if not knows_its_progress:

@@ -12,6 +12,7 @@ new rows (standing jobs)   their number                               in steps o
 an update                  as the trainer wrote it                    through the gate
 first parameters, exports  made beside the rows                       made by a process that has no row
 the check of an export     with the site's figures                    yes or no under secure sums; none with noise
+steps, tokens and loss     as the job's code reports them             none under a floor or with ``privacy``
 =========================  =========================================  ==============================================
 
 ``agent.drivers.training.processes`` applies it to all that trainers answer, and the statistics to their names.
@@ -25,8 +26,9 @@ from agent.logic.bundles.column_kinds import DATES, EMPTY, NUMBERS, TEXT
 from agent.logic.bundles.error_summary import summary_of
 from agent.logic.training.export_verdict import Verdict
 from agent.logic.training.trainer_messages import AttemptFailed, LocalData
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import NO_PRIVACY, Job
 from agent.wire.data_report import ColumnInfo
+from agent.wire.training_work import Work
 
 SEE_LOG = "`atoll job logs` at that site says more"
 ROW_STEP_MIN = 10
@@ -47,12 +49,19 @@ class EgressPolicy(Struct):
     """Whether the job adds noise, so that no exact information may depend on a single cell."""
     has_secure_sum: bool = False
     """Whether the job uses secure sums, so that no figure about this site's rows may leave except in a sum."""
+    has_privacy: bool = False
+    """The data set has a floor, or the job asks for some privacy, not only for a rule or for smaller updates."""
 
     @classmethod
     def of(cls, job: Job, data: LocalData | None) -> Self:
         """The rules for a job at a site with these data."""
         has_floor = data is not None and data.has_floor
-        return cls(job.is_protected or has_floor, bool(job.privacy.epsilon), job.privacy.secure_sum)
+        has_privacy = has_floor or job.privacy != NO_PRIVACY
+        return cls(job.is_protected or has_floor, bool(job.privacy.epsilon), job.privacy.secure_sum, has_privacy)
+
+    def told_work(self, work: Work | None) -> Work | None:
+        """Return what may leave of a round's work. The job's code chooses these numbers, and could put rows there."""
+        return None if self.has_privacy else work
 
     def told_verdict(self, verdict: Verdict) -> Verdict:
         """Return what may leave of the check of an export on this site's rows."""

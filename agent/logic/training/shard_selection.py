@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from agent.logic.datasets.index import DatasetIndex
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
 from agent.wire.training_work import Span
 
@@ -29,9 +30,9 @@ def shard_file(place: int) -> str:
     return f"shard-{place}"
 
 
-def shuffle_key(job: Job) -> str:
-    """Return ``LocalData.shuffle_key``. Jobs with the same ``seed`` shuffle alike."""
-    return f"seed {job.seed}" if job.seed or job.has_seed_zero else f"job {job.id}"
+def shared_data_of(job: Job) -> LocalData:
+    """Return a job's shared dataset; the trainers add its path. Jobs with the same ``seed`` shuffle alike."""
+    return LocalData("", shuffle_key=f"seed {job.seed}" if job.seed or job.has_seed_zero else f"job {job.id}")
 
 
 def shards_of(spans: Iterable[Span]) -> tuple[int, ...]:

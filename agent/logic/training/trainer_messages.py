@@ -262,6 +262,9 @@ class TrainRequest(Struct):
     """How long to train; 0 if the round is not timed."""
     quota: Counter = omitted(0)
     """Code that cannot stop by itself gets only so many samples of ``spans``; 0: all."""
+    rounds: Counter = omitted(0)
+    passes: Counter = omitted(0)
+    """The job's present length, which an extension may have raised; 0: as in ``PrepareRequest.job``."""
 
 
 class ShardRequest(Struct):
@@ -492,6 +495,8 @@ class TrainProgress(Struct):
     """The site waits for its engine to provide hosts."""
     work: Work | None = omitted(None)
     """So far in this round."""
+    is_fetching: bool = omitted(False)
+    """The site waits for shards of the job's shared dataset."""
 
 
 class RequestFailed(Struct):

@@ -67,7 +67,7 @@ class SharedTables:
         return self._last_read[1]
 
     def _typed(self, name: str, values: ShardColumn, sample_ids: Sequence[int]) -> Typed:
-        """Give a column its type. Texts are not searched for numbers or dates, as each batch could turn out otherwise."""
+        """Give a column its type. Texts are not searched for numbers or dates, because batches could differ."""
         if self.index.format == "tokens":
             return Typed(values, TOKEN_IDS)
         key, is_numbers = column_name(name), isinstance(values, torch.Tensor)

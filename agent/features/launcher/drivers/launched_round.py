@@ -77,7 +77,8 @@ class LaunchedRound:
                 await asyncio.to_thread(self._check_limits, after_s := monotonic_s() - began)
                 done = attempt.states[0].progress
                 guess = share_done(after_s / (trainer.training_s or FIRST_CPU_S))
-                self._report(TrainProgress(done.done if done else guess, trainer.samples, is_guess=not done))
+                share, work = (done.done, done.work) if done else (guess, None)
+                self._report(TrainProgress(share, trainer.samples, is_guess=not done, work=work))
                 await self._look()
         except (HostsFailed, Interrupted, asyncio.CancelledError):
             with suppress(OSError):  # the next attempt can go on from a checkpoint, also after the agent's restart
@@ -202,7 +203,8 @@ async def launched_round(
     assert trainer.prepared is not None, "it has counted the rows"
     attempt = await asyncio.to_thread(Attempt, launcher, prefix, trainer.folder.with_suffix(".log"))
     shared, count = attempt.folder.path, min(code.bundle.processes, launcher.processes)
-    at_hosts, copy = launcher.shared_paths(data.paths), str(shared / names.SAMPLES)
+    # The hosts get a copy of the round's shards, as of collected samples.
+    at_hosts, copy = () if data.is_shared else launcher.shared_paths(data.paths), str(shared / names.SAMPLES)
     collected = None if data.paths[-1] in at_hosts else Path(data.paths[-1])
     if collected is not None:
         data = replace(data, samples=copy, samples_origin=data.samples) if data.samples else replace(data, path=copy)

@@ -141,6 +141,8 @@ class Participant:
         """
         if self._activity == "training" and self.progress is not None and self.progress.is_queued:
             return "queued"
+        if self._activity == "training" and self.progress is not None and self.progress.is_fetching:
+            return "fetching data"
         update, value = self.update, self._value
         is_taken = update and value and self._update_offer.is_taken(update.digest, value)
         return "offered" if is_taken and self._activity == "offering" else self._activity
@@ -295,7 +297,9 @@ class Participant:
 
     @property
     def is_downloading(self) -> bool:
-        """Whether the parameters to train from are arriving."""
+        """Whether the parameters to train from are arriving, or the shards to train on."""
+        if self.progress is not None and self.progress.is_fetching:
+            return True
         return self._awaiting is not None and self._context.is_arriving(self._awaiting)
 
     def advanced(self, event: Advanced) -> None:

@@ -94,6 +94,8 @@ class Advanced(Struct):
     """The site waits for its engine to provide hosts."""
     work: TrainingWork | None = None
     """The work of this attempt so far."""
+    is_fetching: bool = False
+    """The site waits for shards of the job's shared dataset."""
 
 
 class AttemptEnded(Struct):
