@@ -92,7 +92,7 @@ MACHINES = {
     "features/backups/cli/restore.py": {"restore"},
     "cli/upgrades/upgrade.py": {"_pack"},
     "installer/installer.py": {"_open_plain_file", "_read_boot_id"},
-    "cli/jobs/start_matching.py": {"_digest"},
+    "cli/jobs/start_matching.py": {"_require_comparable"},
     "cli/jobs/result.py": {"job_in"},
     "cli/jobs/start_parameters.py": {"_copy_with_label", "Start.upload"},
     "drivers/training/processes.py": {"_check_start"},
@@ -138,7 +138,7 @@ MACHINES = {
     "workers/onnx/models.py": {"MemoryReader.__init__"},  # of its own process
     "features/language/cli/encoder_settings.py": {"_step"},
     "cli/models/folder_files.py": {"read_json", "tensor_names"},
-    "drivers/model_files/safetensors_files.py": {"weight_files"},
+    "drivers/model_files/safetensors_files.py": {"read_header", "weight_files"},
     "features/language/cli/tokenizer_files.py": {"_templates"},
     "features/language/workers/convert/tokenizer_export.py": {"export"},
     "features/pipelines/workers/export/conversion.py": {"load_converted", "round_converted"},
@@ -169,8 +169,9 @@ MACHINES = {
     "cli/models/infer.py": {"_read"},  # for a model: a file of any kind
     "client/values.py": {"_file"},  # likewise
     "cli/models/model_files.py": {"_opened"},  # models and data sets: no text
-    "cli/jobs/base_model_checks.py": {"_checked_file"},
-    "cli/jobs/base_folder_packing.py": {"_parts", "_pieces", "with_settings"},
+    "cli/jobs/base_model_checks.py": {"_write_for_trainer"},
+    "drivers/model_files/file_parts.py": {"_Reader.readinto"},
+    "cli/jobs/base_folder_packing.py": {"write_stand_in", "with_settings"},
     "cli/jobs/fine_tuned_folder.py": {"unpack_folder"},
     "workers/training/hugging_face/fine_tuned.py": {"FineTuned.labels", "FineTuned.write_archive"},
     "features/language/workers/fine_tuned/conversion.py": {"convert_generator", "_json"},

@@ -1,28 +1,24 @@
 """Packs a model's folder from Hugging Face as ``agent.logic.bundles.base_folder`` describes it."""
 
 import json
+import os
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import BinaryIO
 
 from agent.cli.bundles.source_files import pack_sources
 from agent.cli.models.folder_files import checked_weights, read_json
 from agent.cli.shared.text_files import unreadable
-from agent.drivers.model_files.safetensors_files import weight_files
+from agent.drivers.model_files.file_parts import FileOfParts, FilePart
+from agent.drivers.model_files.safetensors_files import read_header, weight_files
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.base_folder import FOLDER, SETTINGS, VOCABULARY, VOCABULARY_TENSOR
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile, parse_bundle
 from agent.logic.training.parameter_header import LENGTH_BYTES
-from agent.logic.training.safetensors_header import (
-    FILE_BYTES_MAX,
-    HEAD_BYTES_MAX,
-    TYPE_BYTES,
-    StoredTensor,
-    parse_tensor_file,
-)
+from agent.logic.training.safetensors_header import FILE_BYTES_MAX, HEAD_BYTES_MAX, TYPE_BYTES, StoredTensor
 
-PIECE_BYTES = 1 << 20
+SAMPLE_BYTES = 4096
+"""Of each tensor in a stand-in: one block of the disk, and enough to tell learned tensors apart."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,14 +64,13 @@ def with_settings(bundle: CodeBundle, folder: Path) -> CodeBundle:
     return parse_bundle(pack_sources(folder, replace(bundle, files=every, has_base_folder=True)))
 
 
-def pack_weights(folder: Path, out: BinaryIO) -> None:
-    """Write the tensors of all shards and the vocabularies as one safetensors file.
+def packed_weights(folder: Path) -> FileOfParts:
+    """Return the tensors of all shards and the vocabularies as one safetensors file.
 
     The file is the same however the model is sharded.
 
     Raises:
         UsageError: the weights are missing, damaged or too large.
-        OSError: ``out`` cannot be written.
     """
     if not checked_weights(folder):
         raise UsageError(
@@ -101,19 +96,37 @@ def pack_weights(folder: Path, out: BinaryIO) -> None:
             f"the model in {folder} is too large",
             why=(
                 f"it has {len(parts)} tensors and {end / 2**30:.1f} GiB; "
-                f"the limits are about 8,000 and {FILE_BYTES_MAX >> 30} GiB"
+                f"the limits are about 130,000 and {FILE_BYTES_MAX >> 30} GiB"
             ),
         )
-    out.write(len(text).to_bytes(LENGTH_BYTES, "little") + text)
-    for part in parts:
-        out.writelines(_pieces(part))
+    head = len(text).to_bytes(LENGTH_BYTES, "little") + text
+    return FileOfParts(head, [FilePart(part.file, part.stored.start, part.stored.end) for part in parts])
+
+
+def write_stand_in(weights: FileOfParts, path: Path) -> None:
+    """Write a sparse file from which a model can be built: the vocabularies, and the first values of each tensor.
+
+    Raises:
+        OSError: it cannot be written.
+    """
+    with path.open("wb") as out:
+        out.write(weights.head)
+        for part in weights.parts:
+            size = part.end - part.start
+            wanted = size if VOCABULARY.fullmatch(part.file.name) else min(size, SAMPLE_BYTES)
+            with part.file.open("rb") as file:
+                file.seek(part.start)
+                out.write(file.read(wanted))
+            out.seek(size - wanted, os.SEEK_CUR)
+        out.truncate(weights.size)
 
 
 def _parts(folder: Path) -> Iterator[_Part]:
     for path in weight_files(folder):
         try:
-            with path.open("rb") as file:
-                tensors = parse_tensor_file(file.read(HEAD_BYTES_MAX)).tensors
+            tensors = read_header(path).tensors
+        except OSError as error:
+            raise unreadable(path, error) from None
         except Malformed as error:
             raise UsageError(f"{path} cannot be the base of a model", why=str(error)) from None
         yield from (_Part(name, path, tensor) for name, tensor in tensors.items())
@@ -121,12 +134,3 @@ def _parts(folder: Path) -> Iterator[_Part]:
         if VOCABULARY.fullmatch(path.name) and path.is_file():
             whole = StoredTensor("U8", (path.stat().st_size,), 0)
             yield _Part(VOCABULARY_TENSOR + path.name, path, whole)
-
-
-def _pieces(part: _Part) -> Iterator[bytes]:
-    try:
-        with part.file.open("rb") as file:
-            for at in range(file.seek(part.stored.start), part.stored.end, PIECE_BYTES):
-                yield file.read(min(PIECE_BYTES, part.stored.end - at))
-    except OSError as error:
-        raise unreadable(part.file, error) from None

@@ -126,7 +126,8 @@ def try_job(args: argparse.Namespace) -> int:
         job = replace(spec, start="").job(identifier=JobId(spec.name), committee=())
         replaced = _replaced(args, spec, raw, has_predict=code is not None and code.has_predict)
         job = replace(job, contract=replaced.contract)
-        return asyncio.run(_try(job, bundle, base, wheels, sample, args, start.path if start else None, replaced))
+        base_path, start_path = base.path if base else None, start.path if start else None
+        return asyncio.run(_try(job, bundle, base_path, wheels, sample, args, start_path, replaced))
 
 
 def _replaced(args: argparse.Namespace, spec: JobSpec, raw: dict[str, Any], *, has_predict: bool) -> ReplacedVersion:

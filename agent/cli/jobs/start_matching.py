@@ -9,7 +9,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import BinaryIO
 
+from agent.cli.jobs.base_model_checks import BaseFile
 from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.start_parameters import Start
@@ -18,6 +20,7 @@ from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
+from agent.drivers.model_files.safetensors_files import read_header
 from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
@@ -34,7 +37,9 @@ from agent.wire.limits import CHUNK_BYTES
 CONSEQUENCE = "A result that is clearly worse than that job's is not published (docs/train/experiments.md)"
 
 
-def match_start(start: Start, bundle: CodeBundle | None, base: Path | None, connect: Callable[[], AdminClient]) -> bool:
+def match_start(
+    start: Start, bundle: CodeBundle | None, base: BaseFile | None, connect: Callable[[], AdminClient]
+) -> bool:
     """Move the weights in ``start.path`` if necessary; return ``Job.is_start_altered``."""
     if bundle is None or not start.is_result:
         return False
@@ -48,13 +53,13 @@ def match_start(start: Start, bundle: CodeBundle | None, base: Path | None, conn
     return bool(difference)
 
 
-def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base: Path | None) -> str:
+def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base: BaseFile | None) -> str:
     earlier = find_body(client, Job, "job", start.job)
     if earlier is None or not earlier.code:
         raise NotFound(f"{client.this_site} knows no code of that job")
     if bundle.is_detector and _read_code(client, earlier, bundle).classes != bundle.classes:
         return ""  # the recipe has rebuilt the base for the new classes
-    if earlier.base != (_digest(base) if base else b""):
+    if earlier.base != (_digest(base.content.open()) if base else b""):
         return f"{start.job} had another base, so its parameters may not fit this one; name the same base to keep them"
     if bundle.has_base_folder:  # a model of transformers takes its inputs by name
         return ""
@@ -64,7 +69,7 @@ def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base
     _require_comparable(client, earlier, start, bundle)
     columns = JobColumns.read(client.for_job(earlier.id).get(f"/1/jobs/{earlier.id}/columns")).columns
     outline = DataOutline(tuple(ColumnInfo(column.name, column.kind) for column in columns))
-    reply = run_blocking(_compare_inputs(earlier, code, bundle, base, start, outline))
+    reply = run_blocking(_compare_inputs(earlier, code, bundle, base.path if base else None, start, outline))
     if reply.has_moved:
         note(clean(f"atoll: {start.job} had its inputs in another order; each keeps its weights"))
     if reply.is_alike:
@@ -80,12 +85,13 @@ def _require_comparable(client: AdminClient, earlier: Job, start: Start, bundle:
     if any(row.digest == earlier.code.hex() and row.refused for row in CodeList.read(client.get("/1/code")).code):
         raise UsageError(f"its code is revoked at {client.this_site}")
     rounds = read_job(client.for_job(earlier.id), earlier.id).rounds_done
-    if _digest(start.source).hex() not in {row.parameters for row in rounds}:  # its author may have moved them
+    digest = read_header(start.source).untied_from or _digest(start.source.open("rb")).hex()
+    if digest not in {row.parameters for row in rounds}:  # its author may have moved them
         raise UsageError("the file differs from the parameters of its rounds")
 
 
-def _digest(path: Path) -> bytes:
-    with path.open("rb") as file:
+def _digest(file: BinaryIO) -> bytes:
+    with file:
         return digest_of(encode(build(iter(partial(file.read, CHUNK_BYTES), b""))))
 
 

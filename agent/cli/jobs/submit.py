@@ -11,7 +11,7 @@ from typing import Any
 
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
 from agent.cli.bundles.wheel_targets import sites
-from agent.cli.jobs.base_model_checks import prepared_base
+from agent.cli.jobs.base_model_checks import BaseFile, prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.detector_jobs import lost_classes
@@ -27,6 +27,7 @@ from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.cli.trust.submitters import is_submitter
+from agent.drivers.model_files.safetensors_files import read_header
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import UsageError
@@ -78,7 +79,7 @@ class _PreparedJob:
     """The job file's keys, for the site's draft."""
     code: CodeBundle | None
     wheels: LockedWheels | None
-    base: Path | None
+    base: BaseFile | None
     start: Start | None
     is_start_altered: bool
     replaced: ReplacedVersion
@@ -177,17 +178,20 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
         raw = {**raw, "deploy_sites": list(deploy_sites)}
     if code is not None and spec.statistics:
         code = load_part(PrivacySteps)().add_statistics_of_sites(code, spec, file, caller)
-    code, base = temporary.enter_context(prepared_base(spec, file, code))
+    code, base = temporary.enter_context(prepared_base(spec, file, code, will_train=False))
+    base_path = None if base is None else base.path
     has_kind = "publish_as" in raw
-    if code and (base or spec.publish) and (kind := check_without_data(spec, code, base, has_kind=has_kind)):
+    if code and (base or spec.publish) and (kind := check_without_data(spec, code, base_path, has_kind=has_kind)):
         raw = {**raw, "publish_as": kind}
     replaced = replaced_version(client, spec, raw, has_predict=code is not None and code.has_predict)
-    _warn(*foreseen_differences(spec, code, base, replaced, raw.get("publish_as", "")))
+    _warn(*foreseen_differences(spec, code, base_path, replaced, raw.get("publish_as", "")))
     _warn(*lost_classes(code, replaced))
     start = temporary.enter_context(prepared_start(spec, file, lambda: client))
     is_start_altered = False
     if start is not None:
-        check_start_fits(spec, start, code, base)
+        if code is not None and read_header(start.path).is_large:
+            code = replace(code, has_large_files=True)
+        check_start_fits(spec, start, code, base_path)
         is_start_altered = match_start(start, code, base, lambda: client)
     wheels = None
     if code is not None:
@@ -213,8 +217,8 @@ def _upload(client: AdminClient, prepared: _PreparedJob) -> Json:
         with wheels.path.open("rb") as file:
             keys["wheels"] = client.upload("/1/blobs", file, wheels.size, residency).digest
     if (base := prepared.base) is not None:
-        with base.open("rb") as file:
-            keys["base"] = client.upload("/1/blobs", file, base.stat().st_size, residency).digest
+        with base.content.open() as file:
+            keys["base"] = client.upload("/1/blobs", file, base.content.size, residency).digest
     return keys
 
 

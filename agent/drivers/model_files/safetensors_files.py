@@ -1,4 +1,4 @@
-"""Finds the files from which transformers loads the weights of a model's folder.
+"""Finds the files from which transformers loads the weights of a model's folder, and reads their headers.
 
 A folder may hold others: shards of an earlier checkpoint, the same weights under other names, an adapter.
 
@@ -10,9 +10,25 @@ from pathlib import Path
 from typing import Final
 
 from agent.foundation.errors import UsageError
+from agent.logic.training.parameter_header import LENGTH_BYTES
+from agent.logic.training.safetensors_header import HEAD_BYTES_MAX, TensorFile, parse_tensor_file
 
 SINGLE: Final = "model.safetensors"
 INDEX: Final = "model.safetensors.index.json"
+
+
+def read_header(path: Path) -> TensorFile:
+    """Read the header of a safetensors file, and none of its tensors.
+
+    Raises:
+        Malformed: as ``parse_tensor_file``, or the file is cut off.
+        OSError: it cannot be read.
+    """
+    with path.open("rb") as file:
+        length = file.read(LENGTH_BYTES)
+        header = parse_tensor_file(length + file.read(min(int.from_bytes(length, "little"), HEAD_BYTES_MAX)))
+    header.check_size(path.stat().st_size)
+    return header
 
 
 def weight_files(folder: Path) -> list[Path]:

@@ -50,6 +50,8 @@ NEEDS_DETECTOR: Final = "a version of Atoll that knows the recipe detector"
 """A marker like ``NEEDS_TYPES``, for a bundle with ``is_detector``."""
 NEEDS_FITTED: Final = "a version of Atoll that knows fitted models beside code"
 """A marker like ``NEEDS_TYPES``, for a bundle with ``fitted``."""
+NEEDS_LARGE_FILES: Final = "a version of Atoll that takes a base or start of more than 8 GiB or 8,000 tensors"
+"""A marker like ``NEEDS_TYPES``, for a bundle with ``has_large_files``."""
 _MARKERS: Final = (
     NEEDS_TYPES,
     NEEDS_GROUPS,
@@ -58,6 +60,7 @@ _MARKERS: Final = (
     NEEDS_PREDICT,
     NEEDS_DETECTOR,
     NEEDS_FITTED,
+    NEEDS_LARGE_FILES,
 )
 REQUIREMENTS: Final = "requirements.txt"
 FITTED_ENDINGS: Final = (".skops", ".json", ".ubj", ".txt", ".cbm", ".model", ".bin", ".xgb", ".lgb", ".cb")
@@ -134,6 +137,8 @@ class CodeBundle(Struct):
     """It is the recipe ``detector``, whose model is published as a push of its folder would be."""
     fitted: Annotated[tuple[FittedFile, ...], AtMost(FILES_MAX)] = omitted(())
     """The approval covers their hashes, because the code may let such a file name functions to run."""
+    has_large_files: bool = omitted(False)
+    """Release 0.5 would try for ever to fetch or read the job's base or start (``TensorFile.is_large``)."""
 
     @property
     def has_code(self) -> bool:
@@ -150,6 +155,7 @@ class CodeBundle(Struct):
             NEEDS_PREDICT: self.has_predict,
             NEEDS_DETECTOR: self.is_detector,
             NEEDS_FITTED: self.fitted,
+            NEEDS_LARGE_FILES: self.has_large_files,
         }
         needs, many = (*self.needs, *filter(used.get, used)), self.processes if self.processes > PROCESSES_MAX else 0
         return pack(replace(self, needs=needs, processes=min(self.processes, PROCESSES_MAX), many_processes=many))

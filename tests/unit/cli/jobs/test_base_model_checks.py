@@ -21,8 +21,10 @@ TENSORS = {"a": np.arange(3, dtype="f2"), "b": np.eye(2, dtype="f4"), "c": np.ar
 
 
 def prepared(folder, code=CODE, **changes):
-    with prepared_base(replace(SPEC, **changes), folder / "job.toml", code) as (bundle, path):
-        return bundle, path and path.read_bytes()
+    with prepared_base(replace(SPEC, **changes), folder / "job.toml", code) as (bundle, base):
+        if base is not None:
+            assert base.content.open().read() == base.path.read_bytes()
+        return bundle, base and base.path.read_bytes()
 
 
 def model_folder(folder, *shards):
@@ -40,8 +42,8 @@ def model_folder(folder, *shards):
 def test_the_base_is_found_beside_the_job_file(tmp_path):
     save_file(TENSORS, tmp_path / "hub")
     (tmp_path / "model.safetensors").symlink_to("hub")
-    with prepared_base(SPEC, tmp_path / "job.toml", CODE) as found:
-        assert found == (CODE, (tmp_path / "hub").resolve())
+    with prepared_base(SPEC, tmp_path / "job.toml", CODE) as (code, base):
+        assert (code, base.path) == (CODE, (tmp_path / "hub").resolve())
     assert prepared(tmp_path, base="") == (CODE, None)
     with pytest.raises(UsageError, match="base but no share"):
         prepared(tmp_path, share=())

@@ -11,7 +11,7 @@ import torch
 import transformers
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForSequenceClassification
 
-from agent.cli.jobs.base_folder_packing import pack_weights
+from agent.cli.jobs.base_folder_packing import packed_weights
 from agent.cli.jobs.fine_tuned_folder import unpack_folder
 from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply
@@ -31,8 +31,8 @@ def sources(tmp_path_factory):
     """For each kind, a folder with ``base`` in it, sharded and in bfloat16, and its packed weights."""
     found = {kind: tmp_path_factory.mktemp(kind) for kind in ("llama", "bert")}
     for kind, source in found.items():
-        with (source / "packed").open("wb") as out:
-            pack_weights(tiny_base(source / "base", kind, torch.bfloat16, "50KB"), out)
+        with packed_weights(tiny_base(source / "base", kind, torch.bfloat16, "50KB")).open() as content:
+            (source / "packed").write_bytes(content.read())
     return found
 
 
