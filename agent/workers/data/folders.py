@@ -40,6 +40,7 @@ from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_buffer import key_of
 from agent.workers.data.column_table import ColumnTable, Stored, rows_of
 from agent.workers.data.errors import DatasetUnreadable, ImagesUnsuitable, SamplesUnfit
+from agent.workers.data.file_roles import with_roles
 from agent.workers.data.images.coco import read_coco
 from agent.workers.data.images.folder_samples import Listing, Sample
 from agent.workers.data.images.image_files import COLOUR, GREY, ImageFacts, ImageFiles, examine
@@ -92,6 +93,7 @@ class Folder:
         is_paired: bool = False,
         has_paths: bool = False,
         is_lenient: bool = False,
+        is_grouped: bool = False,
         collected: Path | None = None,
         collected_origin: Path | None = None,
     ) -> None:
@@ -99,6 +101,7 @@ class Folder:
 
         ``select``: tells by their keys which files are rows. ``is_paired``: see ``are_paths_wanted``. ``has_paths``:
         images and texts get the column ``path`` too. ``is_lenient``: images with other bits than most are left out.
+        ``is_grouped``: see ``with_roles``.
         ``collected``: the folder of the data set's labelled samples, which follow its own files.
         ``collected_origin``: the folder of which that is a copy; its rows get the keys that they have there.
 
@@ -117,6 +120,10 @@ class Folder:
             self.samples += _collected(collected, form, classes, self.samples)
         if select is not None:
             self.samples = [*compress(self.samples, select([*map(self._key, self.samples)]))]
+        # Only now, because a split is part of a row's key, and earlier releases have stored keys without these.
+        if form not in WITH_BOXES and (form is not Format.FILES or not are_subfolders_classes(files, classes)):
+            are_files_samples = form is Format.IMAGES or any(sample.classes for sample in self.samples)
+            self.samples = with_roles(self.samples, is_grouped=is_grouped, are_files_samples=are_files_samples)
         self.readable: Sequence[int] = range(len(self.samples))
         """Which of the selected files are ``samples``."""
         self._columns: dict[str, Stored] = {}

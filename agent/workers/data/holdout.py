@@ -65,11 +65,15 @@ def split_by_person(data: LocalData, persons: Sequence[str]) -> tuple[torch.Tens
 def split_as_given(data: LocalData, trained: Sequence[int], held: Sequence[int]) -> tuple[torch.Tensor, torch.Tensor]:
     """Return this site's share of rows that the data set has divided itself.
 
+    If a side has fewer rows than there are pretended sites, as with a single file of tokens, they all get these rows.
+
     Raises:
-        HoldoutEmpty: there are too few rows.
+        HoldoutEmpty: there is no row to train on.
     """
-    check_divisible(data, min(len(trained), len(held)))
-    return torch.tensor(trained[own_rows(data)]), torch.tensor(held[own_rows(data)])
+    if not trained:
+        check_divisible(data, 0)
+    own_trained, own_held = (side[own_rows(data)] if len(side) >= data.parts else side for side in (trained, held))
+    return torch.tensor(own_trained), torch.tensor(own_held)
 
 
 def check_divisible(data: LocalData, least: int) -> None:

@@ -151,6 +151,7 @@ def read_local_data(
                 is_paired=is_paired,
                 has_paths=may_want_paths,
                 is_lenient=is_lenient,
+                is_grouped=is_by_person or bool(group_column),
                 collected=Path(data.samples) if data.samples else None,
                 collected_origin=Path(data.samples_origin) if data.samples_origin else None,
             )

@@ -12,6 +12,7 @@ from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import read_for_job
 from agent.workers.data.dataset_summary import check
+from agent.workers.data.job_rows import JobRows
 from agent.workers.data.label_encoding import ClassUndeclared
 from agent.workers.data.local_data import read_local_data
 
@@ -292,3 +293,66 @@ def test_advice_on_a_folder_with_masks_can_be_followed(tmp_path: Path) -> None:
     for classes in ((), (Classes("label", ("images", "masks")),)):
         held = tables_for('table["path"]', tmp_path, classes)[1]
         assert held["path"] == [str(tmp_path / f"val/{kind}/2.png") for kind in ("images", "masks")]
+
+
+def make_files(folder: Path, names) -> None:
+    for name in names:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(name)
+
+
+def names_of(table: ColumnTable, folder: Path) -> list[str]:
+    return table["text"] if "text" in table else [str(Path(path).relative_to(folder)) for path in table["path"]]
+
+
+@pytest.mark.parametrize("suffix", ["bin", "parquet", "csv", "jsonl", "txt"])
+@pytest.mark.parametrize("wants_paths", [False, True])
+def test_train_and_val_keep_their_roles_in_every_format(suffix, wants_paths, tmp_path: Path) -> None:
+    trained, held = ([f"{role}/{at}.{suffix}" for at in range(4)] for role in ("train", "val"))
+    make_files(tmp_path, [*trained, *held, f"test/0.{suffix}"])
+    tables = read_local_data(LocalData(str(tmp_path)), {}, wants_paths=wants_paths, may_want_paths=wants_paths)
+    assert [names_of(table, tmp_path) for table in tables] == [trained, held]
+
+
+@pytest.mark.parametrize(
+    ("trained", "held"),
+    [
+        (["0.bin", "1.bin", "2.bin"], ["validation/0.bin", "validation/1.bin"]),
+        (["de/train/0.bin", "en/train/0.bin"], ["de/val/0.bin", "en/val/0.bin"]),
+        (["meta.json", "train.bin"], ["val.bin"]),
+        (["train-00000.parquet", "train-00001.parquet"], ["validation-00000.parquet", "validation-00001.parquet"]),
+        (["train.txt"], ["valid.txt"]),
+    ],
+)
+def test_files_for_validation_are_found_in_other_layouts(trained, held, tmp_path: Path) -> None:
+    make_files(tmp_path, [*trained, *held])
+    for part in range(3):  # also if some pretended site has none of its own
+        tables = read_local_data(LocalData(str(tmp_path), part=part, parts=3), {})
+        assert {*names_of(tables[0], tmp_path)} <= {*trained}
+        assert {*names_of(tables[1], tmp_path)} <= {*held}
+        assert all(table.count for table in tables)
+    assert [names_of(table, tmp_path) for table in both(tmp_path, {})] == [trained, held]
+
+
+def test_a_val_folder_inside_each_class_is_held_out(tmp_path: Path) -> None:
+    for name in ("cat", "dog"):
+        for at in range(2):
+            save(tmp_path / name / "train" / f"{at}.png", 1)
+            save(tmp_path / name / "val" / f"{at}.png", 2)
+    assert [table["image"].unique().tolist() for table in both(tmp_path)] == [[1], [2]]
+
+
+def test_a_val_folder_does_not_divide_a_group(tmp_path: Path) -> None:
+    make_files(tmp_path, [f"person-{at}/{role}/0.bin" for at in range(4) for role in ("train", "val")])
+    held = read_local_data(LocalData(str(tmp_path)), {}, group_column="folder")[1]
+    assert [name.split("/")[1] for name in names_of(held, tmp_path)] == ["train", "val"]
+
+
+def test_a_running_job_keeps_the_rows_that_it_had_before_val_was_recognised(tmp_path: Path, monkeypatch) -> None:
+    make_files(tmp_path, [f"{role}/{at}.bin" for role in ("train", "val") for at in range(5)])
+    data = LocalData(str(tmp_path))
+    with monkeypatch.context() as released:
+        released.setattr("agent.workers.data.folders.with_roles", lambda samples, **_: samples)
+        before = read_local_data(data, {}, rows=(rows := JobRows(data)))
+    after = read_local_data(data, {}, rows=JobRows(data, rows.packed()))
+    assert [table["path"] for table in after] == [table["path"] for table in before]
