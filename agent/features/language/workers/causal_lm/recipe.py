@@ -1,0 +1,205 @@
+"""The functions of a job's code for a causal language model, whose folder is ``base``."""
+
+import inspect
+import json
+import math
+import sys
+import zlib
+from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor, distributed, nn
+from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
+
+from .packing import MicroBatch, micro_batches
+from .samples import IGNORED, Sample, SampleReader, Samples, SequenceTooLong, TokenBeyondVocabulary
+
+SEQUENCE = 2048
+"""Default for texts and chats, if the model has that many positions."""
+MICRO_BATCH_TOKENS = {"cuda": 4096, "cpu": 512}
+"""Defaults. A CPU gains no speed from more, and a site's default memory is small."""
+BETAS = (0.9, 0.95)
+"""Those of GPT-3 and Llama."""
+WARMUP_SHARE = 0.05
+WARMUP_STEPS_MAX = 1000
+LOSS_MAX = 700.0
+"""The perplexity of a larger loss is no float."""
+
+
+class NoSuchSetting(ValueError):
+    """The model's configuration has no such key."""
+
+
+class Recipe:
+    """One job's training."""
+
+    def __init__(self, settings: Mapping[str, Any], base: Path = Path("base")) -> None:
+        """``settings``: ``[causal_lm]`` of the job file with its defaults, ``learning_rate`` and ``precision``.
+
+        Its ``chat_template`` is the file's text.
+
+        It checks all that needs no weights, so that mistakes show even on a machine that cannot hold the model.
+        """
+        self._settings, self._base = settings, base
+        self.tokenizer: Any = AutoTokenizer.from_pretrained(base, trust_remote_code=False)
+        self.tokenizer.chat_template = settings["chat_template"] or self.tokenizer.chat_template
+        self._config = self._read_config()
+        text_config = self._config.get_text_config()
+        positions, sequence = getattr(text_config, "max_position_embeddings", None), settings["sequence"]
+        if positions and sequence and sequence > positions:
+            raise SequenceTooLong(f"sequence is {sequence}, and the model has {positions} positions; lower it")
+        if settings["from_scratch"] and len(self.tokenizer) > text_config.vocab_size:
+            raise TokenBeyondVocabulary(
+                f"the tokenizer has {len(self.tokenizer)} tokens, and vocab_size is {text_config.vocab_size}; raise it"
+            )
+        self._sequence: int = sequence or min(positions or SEQUENCE, SEQUENCE)
+        columns = {name: kind for kind in ("text", "messages", "tokens") if (name := settings[f"{kind}_column"])}
+        row_tokens_max = None if sequence else (positions or sys.maxsize) + 1
+        self._reader = SampleReader(self.tokenizer, columns, text_config.vocab_size, self._sequence, row_tokens_max)
+        self._takes_positions = False
+
+    def _read_config(self) -> Any:
+        config = AutoConfig.from_pretrained(self._base, trust_remote_code=False)
+        if not (changes := self._settings["config"]):
+            return config
+        for key in changes:
+            if not hasattr(config, key):
+                raise NoSuchSetting(f"causal_lm.config has {key!r}, which {type(config).__name__} lacks; correct it")
+        # From the file, so that the class derives again what the file leaves out, such as the size of a head.
+        written = json.loads((self._base / "config.json").read_bytes())
+        return type(config).from_dict(written | {config.attribute_map.get(key, key): changes[key] for key in changes})
+
+    def model(self) -> nn.Module:
+        """Build the model. What is trained is float32, because bfloat16 would round small steps away."""
+        settings = self._settings
+        options: dict[str, Any] = {"dtype": torch.float32, "trust_remote_code": False}
+        if settings["lora_rank"] and self._is_bfloat16("cuda" if torch.cuda.is_available() else "cpu"):
+            options["dtype"] = torch.bfloat16
+        model: Any
+        if settings["from_scratch"]:
+            model = AutoModelForCausalLM.from_config(self._config, **options)  # type: ignore[no-untyped-call]
+        else:
+            model, report = AutoModelForCausalLM.from_pretrained(self._base, output_loading_info=True, **options)
+            if missing := sorted(report["missing_keys"]):
+                raise ValueError(f"the base lacks {missing[0]}, which would stay random; name a causal language model")
+        self._takes_positions = "position_ids" in inspect.signature(model.forward).parameters
+        if settings["gradient_checkpointing"]:
+            model.gradient_checkpointing_enable({"use_reentrant": False})
+        return self._with_lora(model) if settings["lora_rank"] else model
+
+    def _with_lora(self, model: Any) -> nn.Module:
+        from peft import LoraConfig, get_peft_model  # noqa: PLC0415 - only such a job brings it
+
+        settings = self._settings
+        adapter = LoraConfig(
+            task_type="CAUSAL_LM",
+            r=settings["lora_rank"],
+            lora_alpha=settings["lora_alpha"] or 2 * settings["lora_rank"],
+            lora_dropout=settings["lora_dropout"],
+            target_modules=list(settings["lora_targets"]) or "all-linear",
+        )
+        wrapped = get_peft_model(model, adapter)
+        for target in settings["lora_targets"]:  # peft is content if any of them matches
+            if not any(f".{name}".endswith(f".{target}") for name in wrapped.targeted_module_names):
+                raise ValueError(f"lora_targets has {target!r}, which is no layer of the model; correct it")
+        return wrapped
+
+    def load(self, table: Any) -> Samples:
+        """Return the samples of a table."""
+        return self._reader.read(table)
+
+    def train(self, model: nn.Module, data: Any, run: Any) -> None:
+        """Make a step of AdamW for each batch. Its loss is the mean over the tokens of all processes."""
+        model = run.parallelize(model, shard=self._settings["fsdp"])
+        optimizer = run.keep("optimizer", lambda: self._make_optimizer(model, run.device))
+        for samples in run.batches(data):
+            parts, tokens = self._divide(samples, run)
+            rate = self._settings["learning_rate"] * self.rate_share(run.step, run.progress)
+            loss = torch.zeros((), device=run.device)
+            for part in parts:
+                is_local = part is not parts[-1] and isinstance(model, nn.parallel.DistributedDataParallel)
+                with model.no_sync() if is_local else nullcontext():  # type: ignore[operator]
+                    summed = self._sum_losses(model, part, run.device)
+                    # DDP and FSDP take the mean of the processes' gradients.
+                    (summed * (run.processes / tokens)).backward()
+                loss += summed.detach() / tokens
+            if parts:
+                nn.utils.clip_grad_norm_(model.parameters(), self._settings["gradient_norm_max"])
+                for group in optimizer.param_groups:
+                    group["lr"] = rate
+                optimizer.step()
+                optimizer.zero_grad()
+                own_tokens = sum(part.tokens for part in parts)
+                run.report(loss=float(loss) * tokens / own_tokens if own_tokens else None, tokens=own_tokens)
+            if self._settings["log_samples"]:
+                _log_samples(samples, run)
+
+    def evaluate(self, model: nn.Module, samples: Sequence[Sample], run: Any) -> dict[str, float]:
+        """Return the mean loss of the held-out tokens, and its perplexity."""
+        model = run.parallelize(model, shard=self._settings["fsdp"])
+        parts, tokens = self._divide(samples[run.rank :: run.processes], run)
+        if not tokens:
+            return {}
+        summed = sum(float(self._sum_losses(model, part, run.device)) for part in parts)
+        loss = sum(losses for (losses,) in _gather([summed], run)) / tokens
+        return {"loss": loss, "perplexity": math.exp(min(loss, LOSS_MAX))}
+
+    def rate_share(self, step: int, progress: float) -> float:
+        """Return the share of the learning rate: a linear warm-up, times a cosine over the job's ``progress``."""
+        warmup_steps, final = self._settings["warmup_steps"], self._settings["final_rate_share"]
+        if warmup_steps is None:
+            warmed = max((step + 1) / WARMUP_STEPS_MAX, progress / WARMUP_SHARE)
+        else:
+            warmed = (step + 1) / max(1, warmup_steps)
+        return float(min(1.0, warmed) * (final + (1 - final) * (1 + math.cos(math.pi * progress)) / 2))
+
+    def _make_optimizer(self, model: nn.Module, device: torch.device) -> torch.optim.Optimizer:
+        """Biases and the scales of norms get no weight decay."""
+        trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
+        groups = [
+            {"params": [weight for weight in trained if weight.dim() > 1]},
+            {"params": [weight for weight in trained if weight.dim() <= 1], "weight_decay": 0.0},
+        ]
+        decay = self._settings["weight_decay"]
+        return torch.optim.AdamW(groups, betas=BETAS, weight_decay=decay, fused=device.type == "cuda")
+
+    def _divide(self, samples: Sequence[Sample], run: Any) -> tuple[list[MicroBatch], int]:
+        """Return this process's micro-batches, as many as each other one has, and the tokens of all processes."""
+        # A model that ignores positions sees earlier samples in its sequence. That is usual for texts, but not chats.
+        is_packed = all(sample.is_learned is None for sample in samples)
+        tokens_max = self._settings["micro_batch_tokens"] or MICRO_BATCH_TOKENS[run.device.type]
+        parts = micro_batches(samples, self._sequence if is_packed else 0, tokens_max)
+        counts, tokens = zip(*_gather([len(parts), sum(part.tokens for part in parts)], run), strict=True)
+        return parts + [MicroBatch.empty() for _ in range(int(max(counts)) - len(parts))], int(sum(tokens))
+
+    def _sum_losses(self, model: nn.Module, part: MicroBatch, device: torch.device) -> Tensor:
+        positions = {"position_ids": part.positions.to(device)} if self._takes_positions else {}
+        with torch.autocast(device.type, torch.bfloat16, enabled=self._is_bfloat16(device.type)):
+            logits = model(input_ids=part.inputs.to(device), use_cache=False, **positions).logits
+        targets = part.targets.to(device).flatten()
+        return nn.functional.cross_entropy(logits.flatten(0, 1).float(), targets, ignore_index=IGNORED, reduction="sum")
+
+    def _is_bfloat16(self, device_type: str) -> bool:
+        if precision := self._settings["precision"]:
+            return bool(precision == "bf16")
+        return device_type == "cuda" and torch.cuda.is_bf16_supported(including_emulation=False)
+
+
+def _gather(numbers: list[float], run: Any) -> list[list[float]]:
+    """Return the numbers of each process."""
+    if run.processes == 1:
+        return [numbers]
+    device = run.device if distributed.get_backend() == "nccl" else "cpu"
+    every = torch.zeros(run.processes, len(numbers), dtype=torch.float64, device=device)
+    every[run.rank] = every.new_tensor(numbers)
+    distributed.all_reduce(every)
+    return every.tolist()
+
+
+def _log_samples(samples: Samples, run: Any) -> None:
+    checksum = zlib.crc32(b"".join(sample.tokens.numpy().tobytes() for sample in samples))
+    line = {"round": run.round, "step": run.step, "epoch": run.epoch, "samples": samples.row_ids, "crc32": checksum}
+    sys.stdout.write(f"{json.dumps(line)}\n")
