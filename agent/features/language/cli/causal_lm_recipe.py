@@ -32,13 +32,8 @@ recipe = Recipe(json.loads(Path("settings.json").read_bytes()))
 tokenizer = recipe.tokenizer
 model, load, train, evaluate = recipe.model, recipe.load, recipe.train, recipe.evaluate
 '''
-USUAL_COLUMNS: Final = {
-    "text": "text_column",
-    "messages": "messages_column",
-    "tokens": "tokens_column",
-    "input_ids": "tokens_column",
-}
-"""As in the recipe's source, which imports nothing of Atoll, and which only a trainer can import."""
+USUAL_COLUMNS: Final = {"text": "text", "messages": "messages", "tokens": "tokens", "input_ids": "tokens"}
+"""What a column of this name holds."""
 COLUMNS_SHOWN_MAX: Final = 20
 
 
@@ -47,7 +42,7 @@ class TransformersCausalLm(CausalLmRecipe):
 
     def make_bundle(self, spec: JobSpec, job_file: Path) -> CodeBundle:
         """Return the recipe's source, with the job's settings."""
-        settings = spec.arguments | {"learning_rate": spec.learning_rate}
+        settings = spec.arguments | {"learning_rate": spec.learning_rate, "columns": _wanted_columns(spec)}
         if template := settings["chat_template"]:
             settings["chat_template"] = read_text(job_file.parent / template, BUNDLE_BYTES_MAX)
         package = files("agent.features.language") / "workers" / PACKAGE
@@ -92,7 +87,7 @@ class TransformersCausalLm(CausalLmRecipe):
         """See ``CodeRecipe``."""
         what, settings = f"the job cannot train on {spec.dataset}", spec.arguments
         kinds = {column.name.casefold(): column.kind for column in index.columns} or {TOKENS: "nested"}
-        wanted = {settings[key].casefold(): key for key in COLUMN_KEYS if settings[key]} or USUAL_COLUMNS
+        wanted = _wanted_columns(spec)
         if len(found := [name for name in wanted if name in kinds]) != 1:
             names = clean(abridged([*kinds], COLUMNS_SHOWN_MAX))
             raise UsageError(
@@ -101,10 +96,11 @@ class TransformersCausalLm(CausalLmRecipe):
                 mend="name yours as text_column, messages_column or tokens_column under [causal_lm]",
             )
         (name,) = found
-        key, base = wanted[name], {file.path.removeprefix(f"{FOLDER}/"): file.content for file in code.files}
-        if kinds[name] != "text" and (key == "text_column" or kinds[name] != "nested"):
-            raise UsageError(what, why=f"its column {name} is of the kind {kinds[name]}", mend=f"correct {key}")
-        if key == "messages_column" and not (settings["chat_template"] or _has_chat_template(base)):
+        content, base = wanted[name], {file.path.removeprefix(f"{FOLDER}/"): file.content for file in code.files}
+        if kinds[name] != "text" and (content == "text" or kinds[name] != "nested"):
+            mend = f"name another one as {content}_column under [causal_lm]"
+            raise UsageError(what, why=f"its column {name} holds no {content}", mend=mend)
+        if content == "messages" and not (settings["chat_template"] or _has_chat_template(base)):
             mend = "use an instruction-tuned base, or name a Jinja file as chat_template under [causal_lm]"
             raise UsageError(what, why=f"it holds chats, and {spec.base} has no chat template", mend=mend)
         config = json.loads(base["config.json"]) | settings["config"]
@@ -120,3 +116,9 @@ class TransformersCausalLm(CausalLmRecipe):
 def _has_chat_template(base: dict[str, bytes]) -> bool:
     is_in_settings = json.loads(base.get("tokenizer_config.json", b"{}")).get("chat_template")
     return bool(is_in_settings) or "chat_template.jinja" in base
+
+
+def _wanted_columns(spec: JobSpec) -> dict[str, str]:
+    """Return the columns of which the data must have one, each with what it holds."""
+    named = {spec.arguments[key].casefold(): key.removesuffix("_column") for key in COLUMN_KEYS if spec.arguments[key]}
+    return named or USUAL_COLUMNS

@@ -37,9 +37,7 @@ class Recipe:
     """One job's training."""
 
     def __init__(self, settings: Mapping[str, Any], base: Path = Path("base")) -> None:
-        """``settings``: ``[causal_lm]`` of the job file with its defaults, ``learning_rate`` and ``precision``.
-
-        Its ``chat_template`` is the file's text.
+        """``settings``: ``[causal_lm]`` of the job file with its defaults, as ``settings.json`` has it.
 
         It checks all that needs no weights, so that mistakes show even on a machine that cannot hold the model.
         """
@@ -56,9 +54,8 @@ class Recipe:
                 f"the tokenizer has {len(self.tokenizer)} tokens, and vocab_size is {text_config.vocab_size}; raise it"
             )
         self._sequence: int = sequence or min(positions or SEQUENCE, SEQUENCE)
-        columns = {name: kind for kind in ("text", "messages", "tokens") if (name := settings[f"{kind}_column"])}
         row_tokens_max = None if sequence else (positions or sys.maxsize) + 1
-        self._reader = SampleReader(self.tokenizer, columns, text_config.vocab_size, self._sequence, row_tokens_max)
+        self._reader = SampleReader(self.tokenizer, settings["columns"], text_config.vocab_size, self._sequence, row_tokens_max)
         self._takes_positions = False
 
     def _read_config(self) -> Any:

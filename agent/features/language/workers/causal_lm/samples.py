@@ -17,8 +17,6 @@ from torch import Tensor
 
 IGNORED = -100
 """The target of a token that has no loss, as in PyTorch."""
-USUAL_COLUMNS = {"text": "text", "messages": "messages", "tokens": "tokens", "input_ids": "tokens"}
-"""What a column of this name holds."""
 FILES = "path"
 """The column of a site's own directory whose files Atoll does not read itself."""
 TEXTS_AT_ONCE = 256
@@ -89,19 +87,19 @@ class SampleReader:
     def __init__(
         self, tokenizer: Any, columns: Mapping[str, str], vocabulary: int, sequence: int, row_tokens_max: int | None
     ) -> None:
-        """``columns``: the one that the job names, if any, with what it holds. ``sequence``: of a text or a chat.
+        """``columns``: a table must have one of them; each with what it holds. ``sequence``: of a text or a chat.
 
         ``row_tokens_max``: rows of tokens are refused beyond it; None: they are cut like texts.
         """
         self._tokenizer, self._columns, self._vocabulary = tokenizer, columns, vocabulary
         self._sequence, self._row_tokens_max = sequence, row_tokens_max
         self._has_warned = False
-        if "messages" in columns.values():
+        if {*columns.values()} == {"messages"}:
             self._require_template()
 
     def read(self, table: Any) -> Samples:
         """Return the table's samples."""
-        if not self._columns and FILES in table and not any(name in table for name in USUAL_COLUMNS):
+        if FILES in table and not any(name in table for name in self._columns):
             return Samples(sample for file in table[FILES] for sample in self._read_file(Path(file)))
         name, kind = self._find_column(table)
         read = {"text": self._read_texts, "tokens": self._read_tokens, "messages": self._read_chats}[kind]
@@ -111,12 +109,11 @@ class SampleReader:
         return samples
 
     def _find_column(self, table: Any) -> tuple[str, str]:
-        wanted = self._columns or USUAL_COLUMNS
-        found = [(name, kind) for name, kind in wanted.items() if name in table]
+        found = [(name, kind) for name, kind in self._columns.items() if name in table]
         if len(found) != 1:
             raise NoSuchColumn(
-                f"the data must have exactly one of the columns {', '.join(wanted)}, and have {', '.join(table)};"
-                " name yours as text_column, messages_column or tokens_column under [causal_lm] in the job file"
+                f"the data must have exactly one of the columns {', '.join(self._columns)}, and have"
+                f" {', '.join(table)}; name yours as text_column, messages_column or tokens_column under [causal_lm]"
             )
         return found[0]
 
