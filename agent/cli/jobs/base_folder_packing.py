@@ -64,15 +64,15 @@ def with_settings(bundle: CodeBundle, folder: Path) -> CodeBundle:
     return parse_bundle(pack_sources(folder, replace(bundle, files=every, has_base_folder=True)))
 
 
-def packed_weights(folder: Path) -> FileOfParts:
+def packed_weights(folder: Path, *, needs_weights: bool = True) -> FileOfParts:
     """Return the tensors of all shards and the vocabularies as one safetensors file.
 
-    The file is the same however the model is sharded.
+    The file is the same however the model is sharded. Without ``needs_weights``, it has only the vocabularies.
 
     Raises:
         UsageError: the weights are missing, damaged or too large.
     """
-    if not checked_weights(folder):
+    if needs_weights and not checked_weights(folder):
         raise UsageError(
             f"{folder} has no model.safetensors",
             mend=(
@@ -81,7 +81,9 @@ def packed_weights(folder: Path) -> FileOfParts:
             ),
         )
     # Wide types come first, as safetensors writes them: then each tensor is aligned.
-    parts = sorted(_parts(folder), key=lambda tensor: (-TYPE_BYTES[tensor.stored.dtype], tensor.name))
+    parts = sorted(
+        _parts(folder, needs_weights=needs_weights), key=lambda tensor: (-TYPE_BYTES[tensor.stored.dtype], tensor.name)
+    )
     header: dict[str, object] = {"__metadata__": {"format": "pt"}}
     end = 0
     for part in parts:
@@ -121,8 +123,8 @@ def write_stand_in(weights: FileOfParts, path: Path) -> None:
         out.truncate(weights.size)
 
 
-def _parts(folder: Path) -> Iterator[_Part]:
-    for path in weight_files(folder):
+def _parts(folder: Path, *, needs_weights: bool) -> Iterator[_Part]:
+    for path in weight_files(folder) if needs_weights else ():
         try:
             tensors = read_header(path).tensors
         except OSError as error:

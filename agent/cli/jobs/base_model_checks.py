@@ -8,13 +8,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from agent.cli.jobs.base_folder_packing import packed_weights, with_settings, write_stand_in
-from agent.cli.jobs.detector_jobs import DetectorRecipe
+from agent.cli.jobs.code_recipes import find_code_recipe
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.shared.text_files import unreadable, unwritable
 from agent.drivers.model_files.file_parts import FileOfParts, FilePart
 from agent.drivers.model_files.safetensors_files import read_header
-from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.platforms import IS_LINUX
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.base_folder import WEIGHTS
@@ -46,8 +45,9 @@ def prepared_base(
         AtollError: its download has failed.
     """
     path, is_download = job_file.parent / spec.base, is_on_hub(Path(spec.base))
-    if code and code.is_detector and not (is_download or path.is_dir()):
-        raise UsageError(f"there is no directory {path}", mend="`base` is a detector's directory, or hf:OWNER/NAME")
+    recipe = find_code_recipe(spec)
+    if recipe and not (is_download or path.is_dir()):
+        raise UsageError(f"there is no directory {path}", mend="`base` is a model's directory, or hf:OWNER/NAME")
     if spec.publish_as and not (spec.base and (is_download or path.is_dir())):
         raise UsageError("publish_as is for jobs whose base is a directory", mend="leave it out")
     if not spec.base or code is None:
@@ -64,11 +64,13 @@ def prepared_base(
         return
     with ExitStack() as stack:
         packed = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="atoll-base-")), WEIGHTS)
+        needs_weights = recipe is None or recipe.needs_weights(spec)
         if is_download:
-            path = stack.enter_context(downloaded(spec.base, SizeCheck(is_base=True))).path
-        if code.is_detector:
-            path = stack.enter_context(load_part(DetectorRecipe)().prepare_base(spec, path))
-        code, weights = with_settings(code, path), packed_weights(path)
+            use = SizeCheck(is_base=True, needs_weights=needs_weights)
+            path = stack.enter_context(downloaded(spec.base, use)).path
+        if recipe:
+            path = stack.enter_context(recipe.prepare_base(spec, path))
+        code, weights = with_settings(code, path), packed_weights(path, needs_weights=needs_weights)
         try:
             _write_for_trainer(weights, packed, will_train=will_train)
         except OSError as error:

@@ -9,13 +9,11 @@ from pathlib import Path
 
 from agent.cli.bundles.predict_detection import has_predict
 from agent.cli.bundles.source_files import Advice, compile_sources, main_file, pack_sources, read_sources
-from agent.cli.jobs.detector_jobs import DetectorRecipe
+from agent.cli.jobs.code_recipes import find_code_recipe
 from agent.cli.shared.reporting import note
-from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, SourceFile, parse_bundle, words
 from agent.logic.federation.job_spec import JobSpec
-from agent.logic.federation.job_spec_detector_keys import DETECTOR_CODE
 from agent.logic.training import built_in_metrics
 from agent.logic.training.code_report_filter import COMPUTED, OWN_LOOP
 
@@ -37,8 +35,8 @@ def make_bundle(spec: JobSpec, job_file: Path) -> CodeBundle:
     Raises:
         UsageError: the code is missing, too large, not Python, or has files that do not belong there.
     """
-    if spec.code == DETECTOR_CODE:
-        return load_part(DetectorRecipe)().make_bundle(spec)
+    if recipe := find_code_recipe(spec):
+        return recipe.make_bundle(spec, job_file)
     path = job_file.parent / spec.code
     files = read_sources(path, ADVICE, besides=job_file)
     bundle = spec.bundle(main_file(path, files, ("main.py",), "Model, train and evaluate"), files)

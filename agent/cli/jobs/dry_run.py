@@ -17,7 +17,7 @@ from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.cli.jobs.detector_jobs import lost_classes
+from agent.cli.jobs.code_recipes import lost_classes
 from agent.cli.jobs.dry_run_simulation import DryRunRound, JobDryRun, SiteFailed
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import listed, note_on, number

@@ -29,7 +29,7 @@ from agent.logic.bundles.cell_values import OTHERS, ClassNumbers
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import column_name, listed_columns
 from agent.logic.federation.job_spec import JobSpec
-from agent.logic.federation.job_spec_detector_keys import DETECTOR_CODE
+from agent.logic.federation.job_spec_code_recipes import DETECTOR_CODE
 from agent.logic.training.code_report_filter import START_DIFFERS
 from agent.logic.training.parameter_header import ALIGNMENT, LABEL, LENGTH_BYTES
 from agent.logic.training.safetensors_header import (

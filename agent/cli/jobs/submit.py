@@ -14,7 +14,7 @@ from agent.cli.bundles.wheel_targets import sites
 from agent.cli.jobs.base_model_checks import BaseFile, prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.cli.jobs.detector_jobs import lost_classes
+from agent.cli.jobs.code_recipes import lost_classes
 from agent.cli.jobs.privacy_steps import PrivacySteps
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.start_matching import match_start
@@ -35,7 +35,7 @@ from agent.foundation.toml_reading import parse_toml
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.federation.job_spec_code_keys import BUNDLED
-from agent.logic.federation.job_spec_detector_keys import with_detector_code
+from agent.logic.federation.job_spec_code_recipes import with_recipe_code
 from agent.logic.identity.certificates import key_id
 from agent.logic.identity.publisher_scope import check_result_place
 from agent.logic.identity.submitters import own_job_id
@@ -168,7 +168,7 @@ def _draft_job(client: AdminClient, raw: dict[str, Any], prepared: _PreparedJob)
 
 def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
     raw, spec = read_job_file(file)  # before the agent is asked
-    raw = with_detector_code(raw)
+    raw = with_recipe_code(raw)
     code = make_bundle(spec, file) if spec.code else None
     signer, client = caller.signer, caller.client
     publisher = check_can_publish(client, signer, "job", spec.residency, model=spec.publish).publisher

@@ -28,6 +28,7 @@ MANIFEST = Manifest(
     ),
     training=Training(publishers=(Publisher("language", "workers.fine_tuned.publisher:GeneratorPublisher"),)),
     parts=(
+        Part("CausalLmRecipe", "cli.causal_lm_recipe:TransformersCausalLm"),
         Part("FolderDownload", "cli.folder_download:ConvertedFolderDownload"),
         Part("TextRouting", "gateway.prefix_aware_routing:PrefixAwareRouting"),
         Part("TextAnswers", "gateway.unreported_answers:UnreportedAnswers"),

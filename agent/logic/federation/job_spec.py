@@ -37,7 +37,7 @@ from agent.logic.federation.job_spec_code_keys import (
     problems_of_code,
     with_classes_as_text,
 )
-from agent.logic.federation.job_spec_detector_keys import DETECTOR_CODE, problems_of_detector, with_detector_code
+from agent.logic.federation.job_spec_code_recipes import DETECTOR_CODE, problems_of_code_recipe, with_recipe_code
 from agent.logic.federation.job_spec_split_keys import has_shared_dataset, problems_of_splitting, with_split_defaults
 from agent.logic.federation.job_spec_update_keys import (
     NO_PRIVACY_KEYS,
@@ -136,10 +136,10 @@ class JobSpec:
     """Start of the job's id."""
     dataset: Annotated[str, _IS_DATASET]
     """The name to which each site's operator binds local data, or ``shared:NAME`` for a pushed dataset."""
-    recipe: Literal["mnist-2nn", "mnist-cnn", "trees", "detector"] | None = None
+    recipe: Literal["mnist-2nn", "mnist-cnn", "trees", "detector", "causal-lm"] | None = None
     """A model with its loss and local training; see ``agent.workers.training.recipes.shipped``.
 
-    Exactly one of it and ``code``. ``parse_job_spec`` turns ``detector`` into code.
+    Exactly one of it and ``code``. ``parse_job_spec`` turns ``detector`` and ``causal-lm`` into code.
     """
     code: str = ""
     """The job's own code: a file or folder beside the job file; for the agent, the digest of its bundle."""
@@ -425,13 +425,13 @@ def parse_job_spec(
     keys = _KEYS | {name: replace(_KEYS[name], kind=recipe.table) for name, recipe in recipes.items()}
     chosen = next((recipe for name, recipe in recipes.items() if raw.get("recipe") == name), None)
     of_splitting, raw = [*problems_of_splitting(raw)], with_split_defaults(with_classes_as_text(raw))
-    of_detector, raw = [*problems_of_detector(raw)], with_detector_code(raw)
+    of_recipe, raw = [*problems_of_code_recipe(raw)], with_recipe_code(raw)
     raw = {**{key: least for key, (least, _) in fewest_sites(raw, privacy).items()}, **raw}
     raw = {**(chosen.defaults if chosen else {}), **raw, **privacy.replaced_keys(raw)}
     if "repeat" in raw:  # waiting for data is what it is for
         raw = {"begin_within_days": DAYS_MAX, **raw}
     spec, problems = read_table(keys, JobSpec, raw)
-    problems += [*of_detector, *of_splitting, *problems_of_code(raw, chosen.keys_of_code if chosen else None)]
+    problems += [*of_recipe, *of_splitting, *problems_of_code(raw, chosen.keys_of_code if chosen else None)]
     for recipe in recipes.values():
         problems += recipe.find_problems(raw)
     problems += problems_of_updates(raw, privacy)

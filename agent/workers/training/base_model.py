@@ -63,7 +63,7 @@ class BaseModel:
             if name.startswith(VOCABULARY_TENSOR):
                 self.files[name.removeprefix(VOCABULARY_TENSOR)] = content[tensor.start : tensor.end]
                 del self._tensors[name]
-        if not self._tensors:
+        if not self._tensors and not self.files:  # a model that begins at random gets only its tokenizer
             raise Malformed("the safetensors file has no weights")
 
     def load(self, model: nn.Module, share: Sequence[str]) -> Sequence[str]:
@@ -229,6 +229,8 @@ def _stored_names(stored: Collection[str], state: Collection[str]) -> Mapping[st
         found = max((renamed(old, new, known) for old in ("", start) for new in parts), key=len)
         return {own: found[name] for own, name in names.items() if name in found}
 
+    if not stored:
+        return {}
     ((start, _),) = Counter(name.partition(".")[0] + "." for name in stored).most_common(1)
     # The first is for a file that was saved from such a model.
     ways = ({own: own for own in state}, {own: _without_peft(own) for own in state})

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.models.hugging_face.model_downloads import GgufDownload
-from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed, find_tagged, split_tag
+from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed, fetch_settings, find_tagged, split_tag
 from agent.cli.shared.output import clean, size
 from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import AtollError, DiskFull, NotFound, UsageError
@@ -123,7 +123,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
         try:
             wanted = find_tagged(names, tag, folder) if tag else wanted
             choose = fetch_base if use.is_base or use.needs_folder else fetch_needed
-            path = choose(names, wanted, fetch, folder)
+            path = (choose if use.needs_weights else fetch_settings)(names, wanted, fetch, folder)
             source = f"hf:{repository}@{about.sha}" + (f"/{wanted}" if wanted else "")
             if wants_projector and (name := projector_for(path.relative_to(folder).as_posix(), names)):
                 fetch([name])

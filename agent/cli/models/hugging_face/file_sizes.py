@@ -27,6 +27,8 @@ class SizeCheck:
     precision: str | None = None
     converts_gguf: Callable[[], bool] = lambda: False
     """Whether a single GGUF file would be converted. It is called only for one that is too large as it is."""
+    needs_weights: bool = True
+    """False for a job that begins with random ones."""
 
     def check(self, sizes: Mapping[Path, int], root: Path, *, has_projector: bool = False) -> None:
         """Check files that are fetched together; ``root``: the model's folder, which has its settings.

@@ -123,12 +123,18 @@ def fetch_base(names: Collection[str], wanted: str, fetch: Fetch, folder: Path) 
     Raises:
         UsageError: it is not in the format of transformers.
     """
-    root = folder / wanted
-    templates = files_within(names, folder, root / "additional_chat_templates", "*.jinja")
-    fetch(files_within(names, folder, root, *SETTINGS) + templates)
+    root = fetch_settings(names, wanted, fetch, folder)
     if not (root / "config.json").is_file() or not (weights := find_weights(names, folder, root)):
         raise UsageError(f"{root} has no config.json with model.safetensors", why=_offered(names))
     fetch(weights)
+    return root
+
+
+def fetch_settings(names: Collection[str], wanted: str, fetch: Fetch, folder: Path) -> Path:
+    """As ``fetch_base``, but only the configuration and the tokenizer."""
+    root = folder / wanted
+    templates = files_within(names, folder, root / "additional_chat_templates", "*.jinja")
+    fetch(files_within(names, folder, root, *SETTINGS) + templates)
     return root
 
 

@@ -9,7 +9,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from agent.cli.jobs.detector_jobs import DetectorRecipe
+from agent.cli.jobs.code_recipes import DetectorRecipe
 from agent.cli.jobs.replaced_version import ReplacedVersion
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
@@ -31,7 +31,7 @@ CONVERTER: Final = "agent.features.pipelines.workers.export.detector_base"
 class TransformersDetector(DetectorRecipe):
     """Fine-tunes a detector of transformers."""
 
-    def make_bundle(self, spec: JobSpec) -> CodeBundle:
+    def make_bundle(self, spec: JobSpec, job_file: Path) -> CodeBundle:  # noqa: ARG002 - it names no file
         """Return the recipe's source, with the job's classes and settings."""
         source = (files("agent.features.pipelines") / "workers" / MAIN).read_bytes()
         classes = SourceFile("classes.json", json.dumps(spec.classes["labels"]).encode())

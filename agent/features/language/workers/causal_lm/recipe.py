@@ -15,7 +15,7 @@ from torch import Tensor, distributed, nn
 from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
 
 from .packing import MicroBatch, micro_batches
-from .samples import IGNORED, Sample, SampleReader, Samples, SequenceTooLong, TokenBeyondVocabulary
+from .samples import IGNORED, Sample, SampleReader, SequenceTooLong, TokenBeyondVocabulary
 
 SEQUENCE = 2048
 """Default for texts and chats, if the model has that many positions."""
@@ -27,6 +27,9 @@ WARMUP_SHARE = 0.05
 WARMUP_STEPS_MAX = 1000
 LOSS_MAX = 700.0
 """The perplexity of a larger loss is no float."""
+
+Data = dict[str, list[Any]]
+"""``samples``, and for the log the numbers of the ``rows`` that they are made of."""
 
 
 class NoSuchSetting(ValueError):
@@ -55,7 +58,9 @@ class Recipe:
             )
         self._sequence: int = sequence or min(positions or SEQUENCE, SEQUENCE)
         row_tokens_max = None if sequence else (positions or sys.maxsize) + 1
-        self._reader = SampleReader(self.tokenizer, settings["columns"], text_config.vocab_size, self._sequence, row_tokens_max)
+        self._reader = SampleReader(
+            self.tokenizer, settings["columns"], text_config.vocab_size, self._sequence, row_tokens_max
+        )
         self._takes_positions = False
 
     def _read_config(self) -> Any:
@@ -104,40 +109,39 @@ class Recipe:
                 raise ValueError(f"lora_targets has {target!r}, which is no layer of the model; correct it")
         return wrapped
 
-    def load(self, table: Any) -> Samples:
+    def load(self, table: Any) -> Data:
         """Return the samples of a table."""
-        return self._reader.read(table)
+        samples = self._reader.read(table)
+        return {"samples": samples, **({"rows": table.sample_ids.tolist()} if self._settings["log_samples"] else {})}
 
     def train(self, model: nn.Module, data: Any, run: Any) -> None:
         """Make a step of AdamW for each batch. Its loss is the mean over the tokens of all processes."""
         model = run.parallelize(model, shard=self._settings["fsdp"])
         optimizer = run.keep("optimizer", lambda: self._make_optimizer(model, run.device))
-        for samples in run.batches(data):
-            parts, tokens = self._divide(samples, run)
+        for batch in run.batches(data):
+            parts, tokens = self._divide(batch["samples"], run)
             rate = self._settings["learning_rate"] * self.rate_share(run.step, run.progress)
-            loss = torch.zeros((), device=run.device)
             for part in parts:
                 is_local = part is not parts[-1] and isinstance(model, nn.parallel.DistributedDataParallel)
                 with model.no_sync() if is_local else nullcontext():  # type: ignore[operator]
                     summed = self._sum_losses(model, part, run.device)
                     # DDP and FSDP take the mean of the processes' gradients.
                     (summed * (run.processes / tokens)).backward()
-                loss += summed.detach() / tokens
+                if part.tokens:
+                    run.report(loss=summed / part.tokens, tokens=part.tokens)
             if parts:
                 nn.utils.clip_grad_norm_(model.parameters(), self._settings["gradient_norm_max"])
                 for group in optimizer.param_groups:
                     group["lr"] = rate
                 optimizer.step()
                 optimizer.zero_grad()
-                own_tokens = sum(part.tokens for part in parts)
-                run.report(loss=float(loss) * tokens / own_tokens if own_tokens else None, tokens=own_tokens)
             if self._settings["log_samples"]:
-                _log_samples(samples, run)
+                _log_samples(batch, run)
 
-    def evaluate(self, model: nn.Module, samples: Sequence[Sample], run: Any) -> dict[str, float]:
+    def evaluate(self, model: nn.Module, data: Data, run: Any) -> dict[str, float]:
         """Return the mean loss of the held-out tokens, and its perplexity."""
         model = run.parallelize(model, shard=self._settings["fsdp"])
-        parts, tokens = self._divide(samples[run.rank :: run.processes], run)
+        parts, tokens = self._divide(data["samples"][run.rank :: run.processes], run)
         if not tokens:
             return {}
         summed = sum(float(self._sum_losses(model, part, run.device)) for part in parts)
@@ -196,7 +200,7 @@ def _gather(numbers: list[float], run: Any) -> list[list[float]]:
     return every.tolist()
 
 
-def _log_samples(samples: Samples, run: Any) -> None:
-    checksum = zlib.crc32(b"".join(sample.tokens.numpy().tobytes() for sample in samples))
-    line = {"round": run.round, "step": run.step, "epoch": run.epoch, "samples": samples.row_ids, "crc32": checksum}
+def _log_samples(batch: Data, run: Any) -> None:
+    checksum = zlib.crc32(b"".join(sample.tokens.numpy().tobytes() for sample in batch["samples"]))
+    line = {"round": run.round, "step": run.step, "epoch": run.epoch, "samples": batch["rows"], "crc32": checksum}
     sys.stdout.write(f"{json.dumps(line)}\n")

@@ -74,13 +74,6 @@ class Sample:
         return following if self.is_learned is None else following.masked_fill(~self.is_learned[1:], IGNORED)
 
 
-class Samples(list[Sample]):
-    """The samples of a table, in the order of its rows. A long text gives several, and an empty row none."""
-
-    row_ids: Sequence[int] = ()
-    """The numbers of these rows in a shared dataset."""
-
-
 class SampleReader:
     """Reads the samples of a table."""
 
@@ -97,16 +90,13 @@ class SampleReader:
         if {*columns.values()} == {"messages"}:
             self._require_template()
 
-    def read(self, table: Any) -> Samples:
-        """Return the table's samples."""
+    def read(self, table: Any) -> list[Sample]:
+        """Return the samples in the order of the rows. A long text gives several, and an empty row none."""
         if FILES in table and not any(name in table for name in self._columns):
-            return Samples(sample for file in table[FILES] for sample in self._read_file(Path(file)))
+            return [sample for file in table[FILES] for sample in self._read_file(Path(file))]
         name, kind = self._find_column(table)
         read = {"text": self._read_texts, "tokens": self._read_tokens, "messages": self._read_chats}[kind]
-        samples = Samples(read(table[name]))
-        if (row_ids := getattr(table, "sample_ids", None)) is not None:
-            samples.row_ids = row_ids.tolist()
-        return samples
+        return list(read(table[name]))
 
     def _find_column(self, table: Any) -> tuple[str, str]:
         found = [(name, kind) for name, kind in self._columns.items() if name in table]
@@ -180,7 +170,9 @@ class SampleReader:
         self._require_template()
         for cell in cells:
             messages = _parsed(cell)
-            if not isinstance(messages, list) or not all(isinstance(turn, dict) and "role" in turn for turn in messages):
+            if not isinstance(messages, list) or not all(
+                isinstance(turn, dict) and "role" in turn for turn in messages
+            ):
                 raise CellOfWrongForm(f"each cell of the column of chats must be a list like {ROLES_EXAMPLE}")
             # Parquet gives each message the keys of all others, and templates ask which keys there are.
             turns = [{key: value for key, value in turn.items() if value is not None} for turn in messages]

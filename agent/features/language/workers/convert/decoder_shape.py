@@ -12,19 +12,10 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
+from agent.features.language.logic.decoder_architectures import ARCHITECTURES
+
 Array = npt.NDArray[Any]
 
-ARCHITECTURES: Final = {
-    "LlamaForCausalLM": "llama",
-    "MistralForCausalLM": "mistral",
-    "MinistralForCausalLM": "ministral",
-    "Qwen2ForCausalLM": "qwen2",
-    "Qwen3ForCausalLM": "qwen3",
-    "Phi3ForCausalLM": "phi3",
-    "Gemma2ForCausalLM": "gemma2",
-    "Gemma3ForCausalLM": "gemma3_text",
-}
-"""The model type of each."""
 _COMMON: Final = {
     "num_hidden_layers": 32,
     "num_attention_heads": 32,

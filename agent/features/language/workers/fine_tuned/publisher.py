@@ -3,7 +3,8 @@
 import mmap
 from pathlib import Path
 
-from agent.features.language.workers.convert.decoder_shape import ARCHITECTURES, NotSupported, read_shape
+from agent.features.language.logic.decoder_architectures import ARCHITECTURES
+from agent.features.language.workers.convert.decoder_shape import NotSupported, read_shape
 from agent.logic.training.trainer_messages import CheckReply
 from agent.workers.training.hugging_face.fine_tuned import FineTuned
 from agent.workers.training.hugging_face.publishing import Evaluate, FineTunedPublisher

@@ -8,7 +8,7 @@ import pytest
 
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.cli.jobs.detector_jobs import lost_classes
+from agent.cli.jobs.code_recipes import lost_classes
 from agent.cli.jobs.replaced_version import ReplacedVersion
 from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import UsageError

@@ -9,9 +9,10 @@ import pytest
 
 from agent.features.language.cli import language_conversion
 from agent.features.language.logic.attention_window import BEYOND_WINDOW
+from agent.features.language.logic.decoder_architectures import ARCHITECTURES
 from agent.features.language.workers.comparison.decoder_comparison import distance, in_float32
 from agent.features.language.workers.convert.decoder_export import main, write_decoder
-from agent.features.language.workers.convert.decoder_shape import ARCHITECTURES, NotSupported
+from agent.features.language.workers.convert.decoder_shape import NotSupported
 from agent.features.language.workers.convert.decoder_weights import read_gguf
 from agent.features.language.workers.convert.weight_rounding import BITS
 from agent.features.language.workers.generation.decoder import ATTENTION, Decoder
