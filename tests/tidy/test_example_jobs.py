@@ -22,7 +22,7 @@ def test_a_job_can_be_submitted(path: Path) -> None:
     spec = parse_job_file(tomllib.loads(text), text)
     if spec.code:
         bundle = make_bundle(spec, path)
-        is_folder = (path.parent / spec.code).is_dir()
+        is_folder = (path.parent / spec.code).is_dir() or spec.code.startswith("recipe:")
         assert bundle.main == ("main.py" if is_folder else spec.code)
         assert len(bundle.packed()) > 500
 
