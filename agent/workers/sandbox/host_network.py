@@ -5,12 +5,8 @@ import socket
 import stat
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 import psutil
-
-NCCL_READS: Final = ("/sys", "/proc/sys/kernel/random/boot_id", "/etc/hosts", "/etc/nccl.conf", "/etc/libibverbs.d")
-SHARED_MEMORY, INFINIBAND = Path("/dev/shm"), "/dev/infiniband"  # noqa: S108 - NCCL keeps its buffers there
 
 
 def interface() -> tuple[str, str]:

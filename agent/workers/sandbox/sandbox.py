@@ -6,7 +6,8 @@ Theory of operation. A worker starts as an ordinary process, opens and imports w
 - open a file outside the paths given (Landlock; descriptors already open, or received over an
   inherited socket, keep working),
 - make, connect, bind or accept a socket; inherited sockets keep working (seccomp),
-- start a program or (without ``may_fork``) a process, trace or signal others, mount, load kernel code (seccomp),
+- start a program (without ``programs``) or a process (without ``may_fork``), trace or signal others, mount, load kernel
+  code (seccomp),
 - gain privileges by a set-user-id file (``no_new_privs``), dump core, or hold unbounded memory.
 
 ``confine_server`` does the same for another program, which may also listen on a Unix socket. Protections that the
@@ -45,7 +46,9 @@ from agent.workers.sandbox.system_call_filter import (
     AUDIT_ARCH,
     CUDA_CALLS,
     DENIED,
+    GROUP_CALLS,
     MOUNT_CALLS,
+    PROGRAM_CALLS,
     SECCOMP,
     SERVER_CALLS,
     SPECIAL_FILES,
@@ -156,6 +159,8 @@ def confine(
     may_narrow: bool = False,
     has_nccl: bool = False,
     has_udp: bool = False,
+    programs: Sequence[Path] = (),
+    hides_sockets: bool = False,
 ) -> str:
     """Drop all access except to the given paths, the Python runtime and open descriptors.
 
@@ -173,6 +178,9 @@ def confine(
         may_narrow: it will call ``confine_further``, before it runs anybody's code.
         has_nccl: with ``has_own_network``, it may also use the Unix sockets and files in memory that NCCL needs.
         has_udp: with ``has_own_network``, it may also use UDP, as a camera's connector does to look up host names.
+        programs: with any, it may start these and the programs among the libraries, in the same sandbox.
+        hides_sockets: hide all other paths in a mount namespace also with Landlock, which lets a process send to any
+            Unix socket whose path it sees. The process must have called ``mount_namespace.enter``.
 
     Returns:
         What confines the process: ``landlock 7, seccomp``, with what is missing in brackets; ``none: why`` if
@@ -191,15 +199,24 @@ def confine(
         denied = {name: numbers for name, numbers in denied.items() if name not in ("memfd_create", "fallocate")}
     if may_fork:
         denied = {name: numbers for name, numbers in denied.items() if name != "socketpair"}
-    files = _restrict(
-        _rights(read, write, devices), gaps, has_own_network=has_own_network, may_narrow=may_narrow, has_nccl=has_nccl
-    )
+    if programs:
+        denied = {name: numbers for name, numbers in denied.items() if name not in PROGRAM_CALLS} | dict(GROUP_CALLS)
+    wanted = _rights(read, write, devices, programs)
+    if hides_sockets and landlock_abi():
+        _hide_beside_landlock(wanted, gaps)
+    files = _restrict(wanted, gaps, has_own_network=has_own_network, may_narrow=may_narrow, has_nccl=has_nccl)
     if files == _MOUNTS and may_narrow:
         denied = {name: numbers for name, numbers in denied.items() if name not in MOUNT_CALLS}
     elif files == _MOUNTS:
         denied = {**denied, **SPECIAL_FILES}
     is_filtered = _filter_calls(
-        gaps, denied, has_devices=bool(devices), may_fork=may_fork, has_nccl=has_nccl, has_udp=has_udp
+        gaps,
+        denied,
+        has_devices=bool(devices),
+        may_fork=may_fork,
+        has_nccl=has_nccl,
+        has_udp=has_udp,
+        may_run_programs=bool(programs),
     )
     return Confinement(files, is_filtered, tuple(gaps)).describe()
 
@@ -256,6 +273,7 @@ def confine_further(
     devices: Sequence[Path] = (),
     has_own_network: bool = False,
     has_nccl: bool = False,
+    programs: Sequence[Path] = (),
 ) -> str:
     """Drop the access to all other paths that ``confine`` has left; it must have been given ``may_narrow``.
 
@@ -263,9 +281,10 @@ def confine_further(
         Why other files can still be opened; empty if they cannot.
     """
     gaps: list[str] = []
-    if _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network, has_nccl=has_nccl) == _MOUNTS:
+    wanted = _rights(read, write, devices, programs)
+    if _restrict(wanted, gaps, has_own_network=has_own_network, has_nccl=has_nccl) == _MOUNTS:
         denied = {name: DENIED[name] for name in MOUNT_CALLS} | dict(SPECIAL_FILES)
-        _filter_calls(gaps, denied, has_devices=bool(devices), has_nccl=has_nccl)
+        _filter_calls(gaps, denied, has_devices=bool(devices), has_nccl=has_nccl, may_run_programs=bool(programs))
     return "; ".join(gaps)
 
 
@@ -277,8 +296,11 @@ def runtime_paths() -> tuple[Path, ...]:
     return tuple(dict.fromkeys(Path(p) for p in (*installed, *_SYSTEM_READ)))
 
 
-def _rights(read: Sequence[Path], write: Sequence[Path], devices: Sequence[Path]) -> list[tuple[Path, int]]:
-    wanted = [(path, _READ) for path in runtime_paths() if path.exists()]
+def _rights(
+    read: Sequence[Path], write: Sequence[Path], devices: Sequence[Path], programs: Sequence[Path] = ()
+) -> list[tuple[Path, int]]:
+    of_system = _READ | _EXECUTE if programs else _READ
+    wanted = [(path, of_system) for path in (*runtime_paths(), *programs) if path.exists()]
     if devices:
         wanted += [(path, _READ) for path in gpu_files.readable()]
         special = ((gpu_files.THREADS, _WRITE_FILE | _TRUNCATE), (gpu_files.LISTED, _READ_DIR))
@@ -323,20 +345,40 @@ def _restrict(
         network, scopes = 0 if has_own_network else _NETWORK_RIGHTS, _SIGNAL_SCOPE if has_nccl else _SCOPES
         return f"landlock {abi}" if _apply_landlock(abi, wanted, gaps, network, scopes) else ""
     no_landlock = f"landlock: {os.strerror(ctypes.get_errno())}"
-    shown: dict[Path, Access] = {}
-    for path, rights in wanted:
-        os.close(_open_path(path))
-        shown[path] = max(_access(path, rights), shown.get(path, Access.PASS))
     try:
-        mount_namespace.enter()
-        # Capabilities belong to each thread. The threads are hidden once the first view is in place.
-        if gpu_files.THREADS.exists() and (older := run_in_native_threads(_drop_capabilities)):
-            gaps.append(f"{older} threads keep their capabilities")
-        mount_namespace.show_only(shown, program=program, may_narrow=may_narrow)
+        _show_only(_view(wanted), gaps, program=program, may_narrow=may_narrow)
     except OSError as error:
         gaps += [no_landlock, f"{_MOUNTS}: {error.strerror}"]
         return ""
     return _MOUNTS
+
+
+def _hide_beside_landlock(wanted: Iterable[tuple[Path, int]], gaps: list[str]) -> None:
+    """All of ``/proc`` stays, so that a GPU's driver finds its threads; Landlock closes the other processes there."""
+    processes = Path("/proc")
+    shown = {path: access for path, access in _view(wanted).items() if not path.is_relative_to(processes)}
+    try:
+        _show_only(shown | {processes: Access.WRITE}, gaps)
+    except OSError as error:
+        gaps.append(f"{_MOUNTS}: {error.strerror}")
+
+
+def _view(wanted: Iterable[tuple[Path, int]]) -> dict[Path, Access]:
+    shown: dict[Path, Access] = {}
+    for path, rights in wanted:
+        os.close(_open_path(path))
+        shown[path] = max(_access(path, rights), shown.get(path, Access.PASS))
+    return shown
+
+
+def _show_only(
+    shown: Mapping[Path, Access], gaps: list[str], *, program: Path | None = None, may_narrow: bool = False
+) -> None:
+    mount_namespace.enter()
+    # Capabilities belong to each thread. The threads are hidden once the first view is in place.
+    if gpu_files.THREADS.exists() and (older := run_in_native_threads(_drop_capabilities)):
+        gaps.append(f"{older} threads keep their capabilities")
+    mount_namespace.show_only(shown, program=program, may_narrow=may_narrow)
 
 
 def _drop_capabilities() -> bool:
@@ -423,6 +465,7 @@ def _filter_calls(
     is_server: bool = False,
     has_nccl: bool = False,
     has_udp: bool = False,
+    may_run_programs: bool = False,
 ) -> bool:
     machine = platform.machine()
     if machine not in AUDIT_ARCH:
@@ -438,6 +481,7 @@ def _filter_calls(
         is_server=is_server,
         has_nccl=has_nccl,
         has_udp=has_udp,
+        may_run_programs=may_run_programs,
     )
     instructions = ctypes.create_string_buffer(program, len(program))
 

@@ -192,6 +192,12 @@ SERVER_CALLS = frozenset({"execve", "socket", "bind", "listen", "accept", "accep
 is. Without ``connect`` it can only answer.
 """
 
+PROGRAM_CALLS = frozenset({"execve", "fork", "vfork"})
+"""Calls with which a process starts other programs, which inherit its filter."""
+
+GROUP_CALLS: Mapping[str, tuple[int, int]] = {"setpgid": (109, 154)}
+"""With it a child could leave the process group, by which it is measured, suspended and killed."""
+
 SOCKET: Mapping[str, int] = {"x86_64": 41, "aarch64": 198}
 CLONE: Mapping[str, int] = {"x86_64": 56, "aarch64": 220}
 CLONE3, OPENAT2 = 435, 437
@@ -213,7 +219,7 @@ SOCK_STREAM, SOCK_DGRAM, SOCK_SEQPACKET = 1, 2, 5
 SOCKET_FLAGS = (0, 0x800, 0x80000, 0x80800)
 """``SOCK_NONBLOCK`` and ``SOCK_CLOEXEC``, which are added to a socket's type."""
 X32_BIT = 0x40000000
-CLONE_THREAD = 0x10000
+CLONE_PARENT, CLONE_THREAD = 0x8000, 0x10000
 CLONE_NAMESPACES = 0x7E020000
 """All flags ``CLONE_NEW...``."""
 O_ACCMODE, O_TRUNC = 3, 0x200
@@ -276,6 +282,7 @@ def filter_program(
     is_server: bool = False,
     has_nccl: bool = False,
     has_udp: bool = False,
+    may_run_programs: bool = False,
 ) -> bytes:
     """Return the BPF program (8 bytes per instruction).
 
@@ -291,6 +298,8 @@ def filter_program(
         has_nccl: whether it may make the Unix sockets of NCCL and CUDA. Stream sockets are still refused, because
             they reach the agent's admin socket and the engine's authentication.
         has_udp: whether it may make UDP sockets; ``denied`` must lack ``TCP_CALLS``.
+        may_run_programs: whether it may start children, which cannot change their limits; ``denied`` must lack
+            ``PROGRAM_CALLS``.
     """
     column = 0 if machine == "x86_64" else 1
     code = [_op(_LOAD, _ARCH), _op(_JUMP_EQUAL, AUDIT_ARCH[machine], 1, 0), _op(_RETURN, _KILL_PROCESS)]
@@ -325,6 +334,12 @@ def filter_program(
             [_op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_NAMESPACES, 0, 1), _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW)],
         )
         code += _when(PRLIMIT64[machine], _allow_only(_ARG0, (0,)))
+    if may_run_programs:
+        refused = CLONE_NAMESPACES | CLONE_PARENT
+        code += _when(
+            CLONE[machine],
+            [_op(_LOAD, _ARG0), _op(_JUMP_BIT, refused, 0, 1), _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW)],
+        )
     code += _when(
         CLONE[machine],
         [_op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_THREAD, 1, 0), _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW)],

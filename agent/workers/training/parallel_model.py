@@ -12,6 +12,7 @@ import torch
 from torch import Tensor, distributed, nn
 from torch.nn.parallel import DistributedDataParallel
 
+from agent.drivers.system.compiler_lookup import find_missing_tools
 from agent.logic.training.code_report_filter import NO_COMPILER
 from agent.workers.training.site_permissions import PERMISSIONS
 from agent.workers.training.torch_distributed_setup import connect, count_processes
@@ -118,9 +119,11 @@ def _refuse_scalars(model: nn.Module) -> None:
 def _compile(modules: list[nn.Module]) -> None:
     if not PERMISSIONS.may_compile:
         sys.stderr.write(f"note: the model runs uncompiled, because {NO_COMPILER}\n")
-        return
-    for module in modules:
-        module.compile()  # type: ignore[no-untyped-call]
+    elif missing := find_missing_tools():
+        sys.stderr.write(f"note: the model runs uncompiled, because this site lacks {', '.join(missing)}\n")
+    else:
+        for module in modules:
+            module.compile()  # type: ignore[no-untyped-call]
 
 
 def _shard(model: nn.Module, blocks: list[nn.Module], device: torch.device) -> None:

@@ -15,7 +15,7 @@ class Permissions:
     """It is one of several processes on the agent's machine, where ``[training.code] nccl`` applies."""
 
     def find_missing(self, error: BaseException) -> str:
-        """Return the summary that names the setting for whose lack the code has failed; empty if it is no such error."""
+        """Return the summary that names the setting whose lack has caused the error; empty for other errors."""
         is_of_inductor = getattr(error, "backend_name", "") == "inductor"  # its classes take a second to import
         if not self.may_compile and is_of_inductor:
             return NO_COMPILER

@@ -22,6 +22,7 @@ from torch import distributed, nn
 from torch.distributed import device_mesh
 
 from agent.logic.training.trainer_messages import AttemptFailed, Rank
+from agent.workers.sandbox import mount_namespace, nccl
 from agent.workers.sandbox.host_network import close_unconnected_sockets, interface
 from agent.workers.sandbox.job_network_namespace import enter_network, make_network
 from agent.workers.sandbox.sandbox import prepare_for_threads
@@ -34,6 +35,8 @@ PORT = 29500
 
 OPEN_FILES_MAX = 1024
 """Each may be a connection, whose buffers are the kernel's memory."""
+NCCL_OPEN_FILES_MAX = 4096
+"""NCCL also has one for each buffer that it shares with another GPU."""
 _GLOO_INSTEAD = "the processes are connected by gloo; NCCL needs a GPU for each, and [training.code] nccl at this site"
 _NEEDS_OPEN_NETWORK = "its operator can open the network for approved code: see docs/operate/many-machines.md"
 
@@ -70,7 +73,7 @@ def connect() -> None:
 def start_group() -> None:
     """Make the default process group; all processes must call this together.
 
-    Tensors on GPUs go through NCCL if the site allows it and each process has a GPU of its own, and others through gloo.
+    Tensors on GPUs go through NCCL if the site allows it and each process has a GPU of its own. The rest uses gloo.
     """
     if not PERMISSIONS.has_nccl:
         distributed.init_process_group("gloo")
@@ -118,7 +121,7 @@ def _protect_group(processes: int) -> None:
         vars(module).update(init_process_group=init_process_group, destroy_process_group=destroy_process_group)
 
 
-def prepare_rank(rank: Rank, channel: int) -> None:
+def prepare_rank(rank: Rank, channel: int, *, has_nccl: bool = False) -> None:
     """Enter the processes' network, and set what ``init_process_group`` reads.
 
     ``channel``: the socket to the control process, which belongs to the machine's network.
@@ -128,10 +131,18 @@ def prepare_rank(rank: Rank, channel: int) -> None:
     """
     try:
         if rank.number:
-            enter_network(rank.first)
+            enter_network(rank.first, has_shared_memory=has_nccl)
         else:
-            make_network()
+            make_network(rank.processes * nccl.SHARED_BYTES_EACH if has_nccl else 0)
+        if has_nccl:
+            mount_namespace.enter()  # before any thread starts
     except OSError as error:
+        if has_nccl:
+            raise AttemptFailed(
+                "the system lets the agent make no network and mount namespaces, which confine NCCL",
+                why=error.strerror or str(error),
+                mend="see docs/operate/gpus.md, or set [training.code] nccl to false",
+            ) from None
         raise AttemptFailed(
             "the system lets the agent make no network namespace",
             why=error.strerror or str(error),
@@ -140,7 +151,11 @@ def prepare_rank(rank: Rank, channel: int) -> None:
     with socket.socket(fileno=os.dup(channel)) as inherited:
         # To a name that the kernel chooses; it can take no other from now on (unix(7), autobind).
         inherited.bind("")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES_MAX, OPEN_FILES_MAX))
+    files_max = OPEN_FILES_MAX
+    if has_nccl:
+        files_max = min(NCCL_OPEN_FILES_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
+        os.environ.update(nccl.PRIVATE_ENVIRONMENT)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     number, processes = str(rank.number), str(rank.processes)
     os.environ.update(
         RANK=number,
