@@ -38,6 +38,14 @@ class CodeSection(Struct):
     `training.gpu`, each gets its own GPU, starting at that number. More than 1 needs network namespaces, see
     docs/compliance/approvals.md."""
 
+    nccl: bool = setting(False, DELEGATED, is_live=True, stricter=is_turned_off)
+    """Let these processes exchange tensors with NCCL, directly between their GPUs. They still reach only each other.
+    Needs mount namespaces too, see docs/operate/gpus.md."""
+
+    compile: bool = setting(False, DELEGATED, is_live=True, stricter=is_turned_off)
+    """Let the code start this machine's programs, as `torch.compile` does with its compilers. They run in the same
+    sandbox and share the limits above. Jobs with `epsilon` never may."""
+
 
 class LauncherSection(Struct):
     """Trains jobs with their own code on the node pool of this multi-node site, through Slurm, Kubernetes or torchrun.

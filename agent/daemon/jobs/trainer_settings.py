@@ -50,4 +50,6 @@ def _code_limits(code: CodeSection) -> CodeLimits:
         log_bytes=code.log_mib << 20,
         threads=code.threads,
         processes=code.processes,
+        may_use_nccl=code.nccl,
+        may_compile=code.compile,
     )

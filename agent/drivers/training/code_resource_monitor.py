@@ -7,6 +7,7 @@ memory, the work folder and the log. All of it is read from ``/proc/PID`` (proc(
 import asyncio
 import os
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -22,6 +23,8 @@ SHARED_LOOKS = 20
 PROGRESS_EVERY_S = 1.0
 FILES_MAX = 1000
 """Files in the work folder: a bundle of 200, checkpoints, and what libraries leave."""
+COMPILED_FILES_MAX = 20_000
+"""The same where the code may compile: Triton keeps eight files for each variant of a kernel."""
 THREADS_MAX = 256
 """Threads of a job at a small site; more cores and processes raise it. All processes of a user share one limit."""
 HELPER_THREADS = 32
@@ -48,6 +51,14 @@ class CodeLimits(Struct):
     """0: as many as every trainer has."""
     processes: int = 1
     """Processes that train one model together and share these limits."""
+    may_use_nccl: bool = False
+    may_compile: bool = False
+    """The code may start programs, which share these limits too."""
+
+    @property
+    def files_max(self) -> int:
+        """Files in the job's work folder."""
+        return COMPILED_FILES_MAX if self.may_compile else FILES_MAX
 
     def with_model(self, size: int) -> "CodeLimits":
         """The limits for an export: its file also has the fixed part of the model, ``size`` bytes.
@@ -87,7 +98,7 @@ class CodeWatch:
         self._threads_max = max(THREADS_MAX, len(pids) * each)
         self.cpu_s = 0.0
         """CPU time used since the request."""
-        self._shared_bytes = self._looks_at_shared = 0
+        self._shared_bytes = self._looks_at_shared = self._children_bytes = 0
 
     async def excess(self, advanced: Callable[[float], object]) -> str:
         """Wait until the process exceeds a limit; return which, with the setting to raise. Empty if it has ended.
@@ -124,7 +135,7 @@ class CodeWatch:
                 "memory_mib",
             ),
             (disk_bytes > limits.disk_bytes, f"it wrote more than {limits.disk_bytes >> 20} MiB", "disk_mib"),
-            (use.files > FILES_MAX, f"it has made more than {FILES_MAX} files", ""),
+            (use.files > limits.files_max, f"it has made more than {limits.files_max} files", ""),
             (
                 use.log_bytes - first.log_bytes > limits.log_bytes,
                 f"it printed more than {limits.log_bytes >> 20} MiB",
@@ -148,7 +159,7 @@ class CodeWatch:
             proc = Path(f"/proc/{pid}")
             times = stat_fields(proc / "stat")
             status, io = _fields(proc / "status"), _fields(proc / "io")
-            ticks += int(times[11]) + int(times[12])
+            ticks += _ticks(times)
             threads += status["Threads"]
             memory += sum(status.get(field, 0) for field in ("RssAnon", "RssShmem", "VmSwap")) << 10
             written += io["write_bytes"]  # to disks, also through mapped files
@@ -158,7 +169,13 @@ class CodeWatch:
             memory = self._without_shared(memory)
         if len(self._pids) > 1:
             memory += _queued_bytes(Path(f"/proc/{self._pids[0]}/net"))
-        files, files_bytes = _files(self._folder)
+        if self._limits.may_compile:
+            children = measure_children(self._pids)
+            ticks, threads, written = ticks + children.ticks, threads + children.threads, written + children.written
+            # Until a child has become its program, it shows its parent's memory. So only what lasts counts.
+            memory += min(children.memory, self._children_bytes)
+            self._children_bytes = children.memory
+        files, files_bytes = _files(self._folder, files_max=self._limits.files_max)
         return _Use(
             cpu_s=ticks / os.sysconf("SC_CLK_TCK"),
             threads=threads,
@@ -179,6 +196,35 @@ class CodeWatch:
         return memory - self._shared_bytes
 
 
+class ChildrenUse(Struct):
+    """What the programs that trainers have started use together; memory and writes in bytes."""
+
+    ticks: int
+    threads: int
+    memory: int
+    written: int
+
+
+def measure_children(leaders: Collection[int]) -> ChildrenUse:
+    """Measure the other processes in the groups of these, which the sandbox lets none of them leave."""
+    ticks = threads = memory = written = 0
+    for pid in (int(path.name) for path in Path("/proc").iterdir() if path.name.isdecimal()):
+        with suppress(OSError):  # it is ending, or belongs to another user
+            if pid not in leaders and os.getpgid(pid) in leaders:
+                proc = Path(f"/proc/{pid}")
+                status = _fields(proc / "status")
+                threads += status.get("Threads", 1)
+                memory += sum(status.get(field, 0) for field in ("RssAnon", "RssShmem", "VmSwap")) << 10
+                ticks += _ticks(stat_fields(proc / "stat"))
+                written += _fields(proc / "io")["write_bytes"]
+    return ChildrenUse(ticks, threads, memory, written)
+
+
+def _ticks(times: Sequence[str]) -> int:
+    """Return the CPU time of a process, and of the children whose end it has waited for."""
+    return sum(map(int, times[11:15]))
+
+
 def share_done(share: float) -> float:
     """Estimate progress from the share of the expected time that was used; it keeps growing and stays below 1."""
     known = 0.9
@@ -187,7 +233,7 @@ def share_done(share: float) -> float:
 
 def _fields(path: Path) -> dict[str, int]:
     """Read ``name: number`` lines."""
-    pairs = (line.split()[:2] for line in path.read_text().splitlines())
+    pairs = (line.split()[:2] for line in path.read_text(errors="replace").splitlines())
     return {pair[0].rstrip(":"): int(pair[1]) for pair in pairs if len(pair) > 1 and pair[1].isdigit()}
 
 
@@ -197,9 +243,9 @@ def _share_of_memory(proc: Path) -> int:
     return sum(found.get(field, 0) for field in ("Pss_Anon", "Pss_Shmem", "SwapPss")) << 10
 
 
-def size_of(folder: Path, without: Collection[str] = ()) -> int:
+def size_of(folder: Path, without: Collection[str] = (), files_max: int = FILES_MAX) -> int:
     """The size of the files in a folder, bytes; ``without``: the names of subfolders that do not count."""
-    return _files(folder, without)[1]
+    return _files(folder, without, files_max)[1]
 
 
 def _queued_bytes(network: Path) -> int:
@@ -209,7 +255,7 @@ def _queued_bytes(network: Path) -> int:
     return sum(int(sent, 16) + int(received, 16) for sent, received in queues)
 
 
-def _files(folder: Path, without: Collection[str] = ()) -> tuple[int, int]:
+def _files(folder: Path, without: Collection[str] = (), files_max: int = FILES_MAX) -> tuple[int, int]:
     """Return number and size of the files in a folder, up to the limit of their number."""
     count = size = 0
     for parent, folders, names in os.walk(folder):
@@ -218,7 +264,7 @@ def _files(folder: Path, without: Collection[str] = ()) -> tuple[int, int]:
         for name in names:
             size += _size(Path(parent, name))
         count += len(folders) + len(names)
-        if count > FILES_MAX:
+        if count > files_max:
             break
     return count, size
 

@@ -72,6 +72,8 @@ class ForkedChild:
     async def _ended(self, patience_s: float) -> int:
         try:
             if await self._is_gone_within(patience_s):
+                if self._status is None:
+                    self._send(signal.SIGKILL)  # for what is left of its group
                 return await self._final_status()
             self._send(signal.SIGKILL)
             await self._is_gone_within(None)
@@ -97,6 +99,8 @@ class ForkedChild:
                 os.kill(self.pid, number)
             else:
                 pidfd_send_signal(self._pidfd, number)
+            # Also to the compilers that it has started. It was not reaped, so the number is still its group's.
+            os.killpg(self.pid, number)
 
     async def _is_gone_within(self, patience_s: float | None) -> bool:
         with contextlib.suppress(TimeoutError):
@@ -180,6 +184,8 @@ class ForkServerClient:
         base: Path | None = None,
         has_code: bool = False,
         samples: str = "",
+        may_use_nccl: bool = False,
+        may_compile: bool = False,
     ) -> WorkerProcess:
         """Start a worker and wait until it is ready.
 
@@ -196,6 +202,8 @@ class ForkServerClient:
             base: see ``ForkRequest``.
             has_code: see ``ForkRequest``.
             samples: see ``ForkRequest``.
+            may_use_nccl: see ``ForkRequest``.
+            may_compile: see ``ForkRequest``.
 
         Raises:
             AttemptFailed: it did not start; the text says why.
@@ -215,6 +223,8 @@ class ForkServerClient:
             has_code=has_code,
             samples=samples,
             device=self._device,
+            may_use_nccl=may_use_nccl,
+            may_compile=may_compile,
         )
         return await self.start(request, folder.with_suffix(".log"))
 

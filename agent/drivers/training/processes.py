@@ -901,6 +901,9 @@ class Trainers:
             packages=None if code is None or name == READER else code.packages,
             base=None if code is None else code.base_for_folder,
             has_code=code is not None,
+            may_use_nccl=code is not None and code.limits.may_use_nccl,
+            # The guarantees of these jobs were worked out for a single process that starts no others.
+            may_compile=code is not None and code.limits.may_compile and not job.privacy.epsilon,
             memory_bytes=self._memory_limit(code),
             file_bytes=_file_size_limit(code),
             threads=0 if code is None else max(1, code.threads // processes),

@@ -53,7 +53,7 @@ ReplyT = TypeVar("ReplyT")
 PREPARE_S_MAX = 180.0
 """Enough to read a dataset of 1 GiB from a slow disk."""
 WAITING_LOOKS = 1800
-"""Seconds for which one of several processes may wait for the others: PyTorch's own time-out."""
+"""Seconds for which a process may wait for the others (PyTorch's own time-out), or for a compiler."""
 NOTICED_S = 1.0
 """Time to wait for the process that failed first, because others may report the failure before it does."""
 SPARE_S = 10.0
@@ -147,7 +147,7 @@ class JobTrainer:
         """
         self.rows, self._rows_change = rows, ""
         self.workers, self.data, self.code = workers, data, code
-        if len(workers) > 1:
+        if len(workers) > 1 or (code is not None and code.limits.may_compile):
             for worker in workers:
                 worker.idle_looks = WAITING_LOOKS
         self.samples = self.holdout = self.new_rows = 0
@@ -391,7 +391,7 @@ class JobTrainer:
         """How much a request may write to the work folder."""
         if self.code is None:
             return FREE_BYTES
-        return max(0, self.code.limits.disk_bytes - size_of(self.folder))
+        return max(0, self.code.limits.disk_bytes - size_of(self.folder, files_max=self.code.limits.files_max))
 
     def checked(self, metrics: Metrics) -> Metrics:
         """Return the metrics that may leave the site, and the number of samples held out.

@@ -607,6 +607,9 @@ class ForkRequest(Struct):
     device: DeviceSettings = NO_DEVICE
     samples: PathText = omitted("")
     """As in ``LocalData``."""
+    may_use_nccl: bool = omitted(False)
+    may_compile: bool = omitted(False)
+    """As the settings ``nccl`` and ``compile`` of ``[training.code]``."""
 
 
 class ReapRequest(Struct):

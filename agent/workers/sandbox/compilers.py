@@ -20,7 +20,7 @@ from agent.drivers.system.compiler_lookup import COMPILER_PATH
 from agent.workers.sandbox.system_call_filter import PR_SET_PDEATHSIG
 
 _TOOLCHAIN: Final = ("/sbin/ldconfig", "/usr/libexec/gcc", "/usr/include", "/usr/local/include")
-"""Triton asks ``ldconfig`` for the driver's library. The rest of GCC, and Triton's ``ptxas``, are among the libraries."""
+"""Triton asks ``ldconfig`` for the driver's library. The rest of GCC and Triton's ``ptxas`` are among libraries."""
 
 
 def toolchain_paths() -> list[Path]:

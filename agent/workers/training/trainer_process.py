@@ -30,17 +30,22 @@ from agent.workers.aggregation.parameter_files import FILE_BYTES_MAX
 from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.bundles.package_path import add_packages
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX
+from agent.workers.sandbox.compilers import compiler_environment, end_group_with_this_process, toolchain_paths
 from agent.workers.sandbox.device_opening import OpenDevices
 from agent.workers.sandbox.gpu_files import character_devices, gpu_devices, named_gpu_devices
-from agent.workers.sandbox.host_network import INFINIBAND, NCCL_READS, SHARED_MEMORY
+from agent.workers.sandbox.job_network_namespace import SHARED_MEMORY
+from agent.workers.sandbox.nccl import INFINIBAND, NCCL_READS
 from agent.workers.sandbox.sandbox import confine, confine_further
 from agent.workers.sandbox.system_call_filter import DENIED, UNCOUNTED
 from agent.workers.training import gpu_start
 from agent.workers.training.dataloader_patch import load_without_workers
 from agent.workers.training.hugging_face.base_files import link_weights
+from agent.workers.training.site_permissions import PERMISSIONS
 from agent.workers.training.torch_distributed_setup import join_hosts, prepare_rank
 from agent.workers.training.trainer import CODE_PREFIX, Trainer, source_folder
 
+COMPILED = ".compiled"
+"""The folder for what ``torch.compile`` builds. No other job can read or change it."""
 NICENESS = 10
 """Serving and gossip have priority when the CPU is busy. It counts only among processes of one session where Linux
 divides CPU time by session (sched(7), "The autogroup feature"), so no process of a site starts one.
@@ -50,6 +55,8 @@ divides CPU time by session (sched(7), "The autogroup feature"), so no process o
 def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     """Confine the process, then serve ``channel`` until it closes; called after the fork."""
     os.nice(NICENESS)
+    if wanted.may_compile:
+        end_group_with_this_process()
     os.environ |= dict.fromkeys(("OMP_NUM_THREADS", *POOL_VARIABLES), str(wanted.threads))
     folder, datasets = Path(wanted.folder), [Path(path) for path in (wanted.dataset, wanted.samples) if path]
     rank, gpu_files = _join_others(wanted, channel.fileno())
@@ -62,11 +69,18 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     source = _make_source_folder(folder, rank, base)
     readable, writable, devices = [*packages, *base, *opened.read], [folder], [*opened.files]
     has_network = rank.processes > 1 and rank.network != "sealed"
-    has_nccl = has_network and rank.network == "open"
+    has_private_network = has_network and rank.network == "private"
+    has_nccl = wanted.may_use_nccl if has_private_network else has_network
     if has_nccl:
         readable += _existing(NCCL_READS)
         writable += _existing([SHARED_MEMORY])
+    if has_nccl and not has_private_network:
         devices += character_devices([INFINIBAND])
+    programs = [*toolchain_paths(), *packages] if wanted.may_compile else []
+    # A launcher's work folder is copied back after each round, but the source folder is not.
+    os.environ |= compiler_environment((folder if rank.network == "private" else source) / COMPILED)
+    PERMISSIONS.has_nccl, PERMISSIONS.may_compile = has_nccl, wanted.may_compile
+    PERMISSIONS.has_private_network = has_private_network
     sandbox = confine(
         read=(*(path for dataset in datasets for path in paths_read(dataset)), *readable),
         write=writable,
@@ -77,6 +91,8 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
         has_own_network=has_network,
         may_narrow=wanted.has_code,
         has_nccl=has_nccl,
+        programs=programs,
+        hides_sockets=has_nccl and has_private_network,
     )
     if rank.processes > 1 and rank.network == "sealed":
         distributed.barrier()  # no rank runs the job's code while another one can still make connections
@@ -95,6 +111,7 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
             devices=devices,
             has_own_network=has_network,
             has_nccl=has_nccl,
+            programs=programs,
         )
         if gap:
             raise AttemptFailed("own code of jobs is not run at this site", why=f"it cannot be confined: {gap}")
@@ -149,7 +166,7 @@ def _join_others(wanted: ForkRequest, channel: int) -> tuple[Rank, Sequence[Path
     gpus = training_gpus(os.environ.get("CUDA_VISIBLE_DEVICES"), wanted.gpu, rank.processes)
     os.environ.update(CUDA_DEVICE_ORDER="PCI_BUS_ID", CUDA_VISIBLE_DEVICES=",".join(gpus) or "-1")
     if rank.processes > 1:
-        prepare_rank(rank, channel)
+        prepare_rank(rank, channel, has_nccl=wanted.may_use_nccl)
     for old in folder.glob(f"{CODE_PREFIX}*"):
         if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
             shutil.rmtree(old, ignore_errors=True)

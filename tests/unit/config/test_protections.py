@@ -40,6 +40,8 @@ LOOSE_AND_TIGHT = {
     "training.enabled": ("true", "false"),
     "training.code.update_mib": ("200", "1"),
     "training.code.processes": ("2", "1"),
+    "training.code.nccl": ("true", "false"),
+    "training.code.compile": ("true", "false"),
     "serving.code.allowed": ('"approved"', '"none"'),
     "serving.batch_models": ('["*"]', "[]"),
     "listen.http_tokens": ('"auto"', '"always"'),

@@ -218,6 +218,7 @@ async def launched_round(
         packages=str(shared / names.PACKAGES) if code.packages else "",
         base=str(shared / names.BASE) if code.base_for_folder else "",
         has_code=True,
+        may_compile=code.limits.may_compile,
         samples=data.samples,
         device=device,
     )
