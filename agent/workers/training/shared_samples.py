@@ -49,8 +49,8 @@ class SharedSamples:
 
     @property
     def epoch(self) -> int:
-        """The epoch of the sample that was used last, or else of the first; counted from 0."""
-        return self._spans[self._span].epoch if self._spans else 0
+        """The epoch of the sample that is used next, or at the end of the last one; counted from 0."""
+        return self._spans[min(self._span, len(self._spans) - 1)].epoch if self._spans else 0
 
     def take(self, count: int, part: int = 0, parts: int = 1) -> ColumnTable | None:
         """Use the next ``count`` samples, or all that remain; None if none does.
@@ -71,11 +71,6 @@ class SharedSamples:
         table.is_training = True
         return table
 
-    def skip(self, count: int) -> None:
-        """Count the next samples as used without reading them, because a checkpoint has been trained on them."""
-        for _ in self._advance(count):
-            pass
-
     def used_spans(self) -> tuple[Span, ...]:
         """Return the samples that were used."""
         return first_samples(self._spans, self.used)
@@ -83,13 +78,13 @@ class SharedSamples:
     def _advance(self, count: int) -> Iterator[Span]:
         end = min(self.used + count, self.total)
         while self.used < end:
-            if self._used_of_span == self._spans[self._span].count:
-                self._span, self._used_of_span = self._span + 1, 0
             span = self._spans[self._span]
             taken = min(end - self.used, span.count - self._used_of_span)
             yield Span(span.epoch, span.shard, span.first + self._used_of_span, taken)
             self.used += taken
             self._used_of_span += taken
+            if self._used_of_span == span.count:
+                self._span, self._used_of_span = self._span + 1, 0
 
 
 class SharedData:
