@@ -16,7 +16,7 @@ from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
 from agent.drivers.hardware.detect import read_psutil
 from agent.drivers.hardware.sysfs_facts import read_facts
 from agent.drivers.training.aggregation_process import Aggregated, WeightedUpdate
-from agent.drivers.training.code_resource_monitor import LIMITS
+from agent.drivers.training.model_limits import DERIVED_LIMITS
 from agent.drivers.training.processes import Exported, Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import Digest, JobId, SiteId
@@ -91,7 +91,7 @@ class JobDryRun:
         self._trainers = Trainers(
             jobs_dir=folder / "jobs",
             threads=max(1, cores // sites),
-            code_limits=replace(LIMITS, processes=PROCESSES_MAX),
+            code_limits=replace(DERIVED_LIMITS, processes=PROCESSES_MAX),
             is_trial=True,
             gpu=gpu,
         )

@@ -10,21 +10,36 @@ from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY
 from agent.foundation.toml_reading import Between, LengthLimit
 from agent.logic.bundles.process_limits import PROCESSES_MAX, RANKS_MAX
 
+MEMORY_MIB_LEAST = 4000
+"""Of own code without ``memory_mib``."""
+
+
+def _is_lower_or_set(old: int | None, new: int | None) -> bool:
+    return new is not None and (old is None or new < old)
+
 
 class CodeSection(Struct):
-    """Limits for a job's own code at this site."""
+    """Limits for a job's own code at this site.
 
-    minutes: Annotated[float, Between(0.1, 10_000)] = setting(60.0, ANY_ADMIN, is_live=True)
-    """Timeout of one request, such as the local training of a round, minutes."""
+    The first four follow the model and the machine unless you set them, see docs/train/large-jobs.md.
+    """
 
-    memory_mib: Annotated[int, AtLeast(200, high=1 << 24)] = setting(4000, ANY_ADMIN, is_live=True)
-    """Memory, MiB. PyTorch takes 180 of it."""
+    minutes: Annotated[float | None, Between(0.1, 10_000)] = setting(None, ANY_ADMIN, is_live=True, example=60.0)
+    """Timeout of one request, such as the local training of a round, minutes. Without it: 60, and more for a model of
+    over 50 million parameters."""
 
-    disk_mib: Annotated[int, AtLeast(1, high=1 << 24)] = setting(500, ANY_ADMIN, is_live=True)
-    """How much the code may write during a request and leave in its work directory, MiB."""
+    memory_mib: Annotated[int | None, AtLeast(200, high=1 << 24)] = setting(None, ANY_ADMIN, is_live=True, example=4000)
+    """Memory, MiB. PyTorch takes 180 of it. Without it: three quarters of the machine's, but at least 4,000."""
 
-    update_mib: Annotated[int, Between(1, 8192)] = setting(200, DELEGATED, is_live=True, stricter=is_lower)
-    """Size of one file, such as the parameters that leave the site, MiB."""
+    disk_mib: Annotated[int | None, AtLeast(1, high=1 << 24)] = setting(None, ANY_ADMIN, is_live=True, example=500)
+    """How much the code may write during a request and leave in its work directory, MiB. Without it: 500, plus twelve
+    times the trained parameters as far as the disk has room."""
+
+    update_mib: Annotated[int | None, Between(1, 1 << 18)] = setting(
+        None, DELEGATED, is_live=True, stricter=_is_lower_or_set, example=200
+    )
+    """Size of one file, such as the parameters that leave the site, MiB. Without it: 200, plus four times the trained
+    parameters."""
 
     log_mib: Annotated[int, Between(1, 1024)] = setting(10, ANY_ADMIN, is_live=True)
     """How much the code may print during a request, MiB; see `atoll job logs`."""
@@ -37,6 +52,11 @@ class CodeSection(Struct):
     """Processes that may train one model together with `torch.distributed`. They share the limits above. With
     `training.gpu`, each gets its own GPU, starting at that number. More than 1 needs network namespaces, see
     docs/compliance/approvals.md."""
+
+    @property
+    def reader_memory_bytes(self) -> int:
+        """The limit of a process that reads a dataset without training a model."""
+        return (self.memory_mib or MEMORY_MIB_LEAST) << 20
 
     nccl: bool = setting(False, DELEGATED, is_live=True, stricter=is_turned_off)
     """Let these processes exchange tensors with NCCL, directly between their GPUs. They still reach only each other.

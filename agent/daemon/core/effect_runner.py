@@ -65,6 +65,7 @@ from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.logic.training.code_report_filter import COLUMN_UNCLEAR
 from agent.logic.training.egress_policy import full_text
 from agent.logic.training.round_assignment import RoundAssignment
+from agent.logic.training.safetensors_header import HEAD_BYTES_MAX
 from agent.logic.training.shard_selection import shared_data_of
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
@@ -783,7 +784,7 @@ class EffectRunner:
 
 def _start_of(path: Path) -> bytes:
     with path.open("rb") as file:
-        return file.read(SMALL_BLOB_BYTES_MAX)
+        return file.read(max(SMALL_BLOB_BYTES_MAX, HEAD_BYTES_MAX))
 
 
 def _unlink(*paths: Path | None) -> None:

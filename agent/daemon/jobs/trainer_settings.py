@@ -5,8 +5,9 @@ from collections.abc import Callable
 from agent.config.sections.training import CodeSection, TrainingSection
 from agent.config.settings import SiteSettings
 from agent.drivers.system.training_extensions import load_launcher
-from agent.drivers.training.code_resource_monitor import CodeLimits
+from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.launcher_interface import RoundLauncher
+from agent.drivers.training.model_limits import DERIVED_LIMITS
 from agent.drivers.training.processes import Trainers
 from agent.logic.hardware.runtime_settings import Hardware
 
@@ -43,10 +44,11 @@ def limit_trainers(trainers: Trainers, part: TrainingSection) -> None:
 
 def _code_limits(code: CodeSection) -> CodeLimits:
     return CodeLimits(
-        request_s=60.0 * code.minutes,
-        memory_bytes=code.memory_mib << 20,
-        disk_bytes=code.disk_mib << 20,
-        update_bytes=code.update_mib << 20,
+        request_s=60.0 * code.minutes if code.minutes else LIMITS.request_s,
+        memory_bytes=code.memory_mib << 20 if code.memory_mib else LIMITS.memory_bytes,
+        disk_bytes=code.disk_mib << 20 if code.disk_mib else LIMITS.disk_bytes,
+        update_bytes=code.update_mib << 20 if code.update_mib else LIMITS.update_bytes,
+        derived=frozenset(setting for setting in DERIVED_LIMITS.derived if getattr(code, setting) is None),
         log_bytes=code.log_mib << 20,
         threads=code.threads,
         processes=code.processes,

@@ -303,7 +303,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
                 dataset.query,
                 dataset.holdout,
                 dataset.code,
-                settings.training.code.memory_mib << 20,
+                settings.training.code.reader_memory_bytes,
                 not ANYONE.may_get([dataset_origin(settings, name)]),  # every member reads why a model was refused
                 dataset.local_data().minimum,
                 dataset.local_data().notation,

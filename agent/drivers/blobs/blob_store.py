@@ -57,6 +57,8 @@ WAITING_FETCHES_MAX: Final = 10_000
 VERIFIED_FOR_S: Final = 600.0
 """Time for which verified data counts as intact: it is still in the page cache, so reading it again proves
 nothing."""
+VERIFIED_BYTES: Final = 4 << 30
+"""A blob gets that time for each such size, or a job would spend its rounds reading a base of 140 GB."""
 
 VERIFIED_MAX: Final = 10_000
 """Most blobs remembered as intact: the updates of one round."""
@@ -269,8 +271,8 @@ class BlobStore:
     async def verified_path(self, digest: Digest) -> Path:
         """As ``path``, but verify data that was not verified recently; errors as ``check``."""
         known = self._verified.get(digest)
-        now = monotonic_s()
-        if known is None or known[0] != self._status(digest) or known[1] + VERIFIED_FOR_S < now:
+        trusted_s = VERIFIED_FOR_S * max(1.0, self.path(digest).stat().st_size / VERIFIED_BYTES)
+        if known is None or known[0] != self._status(digest) or known[1] + trusted_s < monotonic_s():
             await self.check(digest)
         return self.path(digest)
 

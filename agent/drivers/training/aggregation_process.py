@@ -31,6 +31,8 @@ STEP_S_MAX = 30.0
 """Time-out for mapping one update and reading its header."""
 AVERAGE_S_MAX = 3600.0
 """Enough to read a thousand updates of 1 GiB from a slow disk."""
+SLOW_DISK_BYTES_PER_S = 50 << 20
+"""More or larger updates get the time that such a disk takes."""
 
 
 class WeightedUpdate(Struct):
@@ -106,7 +108,7 @@ class AggregationProcess:
             order = sorted(range(len(updates)), key=lambda index: updates[index].update.name)
             included = await _include_all(worker, updates, order)
             with self._result_files(job, name, carried) as results:
-                outliers = await _finish_mean(worker, FinishMean(), results, included)
+                outliers = await _finish_mean(worker, FinishMean(), results, included, updates)
             return replace(self._aggregated(job, name), outliers=outliers)
 
     async def aggregate_range(
@@ -133,7 +135,7 @@ class AggregationProcess:
         async with self._new_mean(job, base, part) as worker:
             included = await _include_all(worker, updates, range(len(updates)))
             with created(unfinished) as out:
-                await _finish_mean(worker, FinishRange(), [out], included)
+                await _finish_mean(worker, FinishRange(), [out], included, updates)
             return unfinished.rename(unfinished.with_suffix(".range"))
 
     async def join(
@@ -243,6 +245,14 @@ async def _include_all(worker: WorkerProcess, updates: Sequence[WeightedUpdate],
     return order
 
 
+def _count_bytes(updates: Sequence[WeightedUpdate]) -> int:
+    size = 0
+    for update in updates:
+        with contextlib.suppress(FileNotFoundError):  # the process has mapped it
+            size += update.update.stat().st_size
+    return size
+
+
 def _invalid_weights(updates: Sequence[WeightedUpdate]) -> list[tuple[int, str]]:
     """Return updates with an invalid weight, and the heaviest ones if the round's total is too large."""
     rejected = [
@@ -263,9 +273,12 @@ async def _finish_mean(
     request: FinishMean | FinishRange | JoinRanges,
     results: Sequence[int],
     included: Sequence[int],
+    updates: Sequence[WeightedUpdate] = (),
 ) -> tuple[int, ...]:
     """Have the result written; return the indices of the outliers."""
-    reply = await worker.ask(request, results, expect=Averaged, timeout_s=AVERAGE_S_MAX)
+    size = await asyncio.to_thread(_count_bytes, updates)
+    timeout_s = max(AVERAGE_S_MAX, size / SLOW_DISK_BYTES_PER_S)
+    reply = await worker.ask(request, results, expect=Averaged, timeout_s=timeout_s)
     if reply.spoiled:
         rejected = [included[index] for index in reply.spoiled if index < len(included)]
         raise UpdatesRejected(tuple((index, reply.reason) for index in sorted(rejected)))

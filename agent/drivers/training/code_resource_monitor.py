@@ -51,6 +51,8 @@ class CodeLimits(Struct):
     """0: as many as every trainer has."""
     processes: int = 1
     """Processes that train one model together and share these limits."""
+    derived: frozenset[str] = frozenset()
+    """The settings that the operator has not set. Their limits here are the least (``model_limits``)."""
     may_use_nccl: bool = False
     may_compile: bool = False
     """The code may start programs, which share these limits too."""

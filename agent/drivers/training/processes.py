@@ -20,14 +20,24 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
+from agent.drivers.hardware.sysfs_facts import usable_memory_bytes
+from agent.drivers.model_files.safetensors_files import read_header
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import JobLogs, append
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.training.aggregation_process import AggregationProcess
-from agent.drivers.training.code_resource_monitor import FIRST_CPU_S, LIMITS, CodeLimits, share_done
+from agent.drivers.training.code_resource_monitor import FIRST_CPU_S, CodeLimits, share_done
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.launcher_interface import RoundLauncher
+from agent.drivers.training.model_limits import (
+    DERIVED_LIMITS,
+    VALUE_BYTES,
+    SiteRoom,
+    address_limit,
+    at_site,
+    file_size_limit,
+)
 from agent.drivers.training.privacy_filter_process import PrivacyFilter
 from agent.drivers.training.private_round import READER, WEIGHT, PrivateRound
 from agent.drivers.training.row_files import RowFiles
@@ -88,6 +98,7 @@ from agent.logic.training.trainer_messages import (
 )
 from agent.wire.catalog_documents import Job
 from agent.wire.data_report import ColumnInfo, DataReport
+from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.training_work import Span, Work, count_samples
 from agent.wire.worker_settings import NO_DEVICE, DeviceSettings
@@ -102,7 +113,6 @@ EXPORT_S_MAX = 300.0
 """Typically 6 s on a desktop, forty times that on a busy small board."""
 ERASE_S_MAX = 90.0
 """A launcher has 30 s to end, and its guard tries as long to delete the folder."""
-FILE_BYTES_MAX = 9 << 30
 ON_THIS_MACHINE = "also with a launcher, the agent's machine must hold the dataset and one copy of the model"
 WORK, SERVING, RESULT = "work", "work.serving", "work.result"
 """The folders of a job's trainers, which all print to ``work.log``. No process with rows can write to ``RESULT``."""
@@ -171,7 +181,7 @@ class Trainers:
         python: str = sys.executable,
         memory_bytes: int | None = None,
         kept_warm_s: float = 0.0,
-        code_limits: CodeLimits = LIMITS,
+        code_limits: CodeLimits = DERIVED_LIMITS,
         gpu: int = -1,
         device: DeviceSettings = NO_DEVICE,
         packages_dir: Path | None = None,
@@ -293,11 +303,14 @@ class Trainers:
             # The share must change, or the aggregator takes the site for hung. The cache ends a fetch that stalls.
             report(TrainProgress(share_done(after_s / FIRST_CPU_S), 1, is_guess=True, is_fetching=True))
 
+        values = 0 if code is None else await asyncio.to_thread(self._check_parameters, base)
         shards = shards_of(assigned.spans)
         async with self._warm_trainer(job, data, code, make_plan, shards, report_wait) as trainer:
             if waited_s:
                 report(TrainProgress(0.0, 1, is_guess=True))
             self._clean(job, round)
+            if code is not None:
+                await asyncio.to_thread(self._check_room, job, trainer, values)
             room_bytes = await asyncio.to_thread(trainer.room_bytes)
             start = " ".join(path.name for path in (base, carried) if path)
             request = TrainRequest(
@@ -330,6 +343,24 @@ class Trainers:
         spans = () if job.evaluate_only else reply.spans
         samples, work = count_samples(spans) or trainer.samples, policy.told_work(checked_work(reply.work))
         return TrainingResult(update, samples, metrics, reply.counts, spans, work)
+
+    @property
+    def _trains_in_memory(self) -> bool:
+        """Whether the model is in this machine's memory, and not in that of a GPU or of other hosts."""
+        return not (self._has_gpu or self._launcher)
+
+    def _check_parameters(self, parameters: Path) -> int:
+        """Refuse parameters for which no trainer needs to be started; return the number of their values."""
+        values = _count_values(parameters)
+        if self._trains_in_memory:
+            self._room(self._site_limits()).check_values(values)
+        return values
+
+    def _check_room(self, job: Job, trainer: JobTrainer, values: int) -> None:
+        room = self._room(trainer.limits)
+        room.check_files(values, trainer.free_bytes())
+        if self._trains_in_memory and not job.evaluate_only:
+            room.check_training(trainer.loaded.size)
 
     async def _train(
         self,
@@ -578,6 +609,11 @@ class Trainers:
             else self._warm_trainer(job, data, code)
         )
         async with holder as trainer:
+            if code is not None:
+                room, size = self._room(trainer.limits), trainer.loaded.size
+                room.check_files(size.shared_values, await asyncio.to_thread(trainer.free_bytes))
+                if job.publish and job.publish_as:  # this site is to export the model in the end
+                    room.check_merge(size)
             request = InitialiseRequest("initial.safetensors", needs_example, cycle)
             with contextlib.ExitStack() as files:
                 given = [] if start is None else [files.enter_context(opened(start))]
@@ -633,11 +669,16 @@ class Trainers:
         return replace(made, rows=verdict.rows)
 
     async def export_folder(self, job: Job, parameters: Path, data: LocalData | None, code: JobFiles) -> Path | None:
-        """As ``export``, but as a tar file of a folder for transformers; None if the model is not one of theirs."""
-        request = ExportRequest("folder.tar", as_folder=True)
+        """As ``export``, but as a tar file of a folder for transformers; None if the model is not one of theirs.
+
+        If this site has no room to merge an adapter into its base, the folder has only the adapter.
+        """
         async with self._result_trainer(job, data, code) as trainer:
             if not trainer.loaded.has_folder:
                 return None
+            free_bytes = await asyncio.to_thread(trainer.free_bytes)
+            can_merge = self._room(trainer.limits).can_merge(trainer.loaded.size, free_bytes)
+            request = ExportRequest("folder.tar", as_folder=True, is_adapter_only=not can_merge)
             with opened(parameters) as descriptor:
                 await trainer.ask(request, [descriptor], expect=Written, timeout_s=EXPORT_S_MAX)
         return self._result(job, request.file, trainer.folder.name)
@@ -844,9 +885,8 @@ class Trainers:
                 async with self.shard_folders.filled(job, data) as readable:
                     data = readable  # the shards for validation stay
             own = await self._own_code(code)
-            if own is not None and own.files.base is not None:
-                with opened(own.files.base) as base:
-                    own = replace(own, limits=own.limits.with_model(os.fstat(base).st_size))
+            if own is not None:
+                own = replace(own, limits=own.limits.with_model(own.base_bytes))
             trainer = await self._start(job, data, own, folder, is_alone=True)
         finally:
             is_released = self._starting.pop(start, None) is None
@@ -864,11 +904,17 @@ class Trainers:
             self._single_use.pop(worker, None)
             await worker.end()
 
+    def _site_limits(self) -> CodeLimits:
+        return at_site(self._code_limits, usable_memory_bytes())
+
+    def _room(self, limits: CodeLimits) -> SiteRoom:
+        return SiteRoom(limits, self._memory_bytes)
+
     async def _own_code(self, files: JobFiles | None) -> OwnCode | None:
         if files is None:
             return None
         try:
-            code = await asyncio.to_thread(read_code, files, self._code_limits, self._threads)
+            code = await asyncio.to_thread(lambda: read_code(files, self._site_limits(), self._threads))
         except (OSError, Malformed) as error:
             raise AttemptFailed("the job's code cannot be read", why=str(error)) from None
         return replace(code, packages=await self._packages.folder(code.bundle, files.wheels))
@@ -905,7 +951,7 @@ class Trainers:
             # The guarantees of these jobs were worked out for a single process that starts no others.
             may_compile=code is not None and code.limits.may_compile and not job.privacy.epsilon,
             memory_bytes=self._memory_limit(code),
-            file_bytes=_file_size_limit(code),
+            file_bytes=0 if code is None else file_size_limit(code.limits),
             threads=0 if code is None else max(1, code.threads // processes),
             uses_optimizers=_loads_compiler(job, code, processes) and has_room_for_optimizers,
         )
@@ -920,8 +966,7 @@ class Trainers:
 
     def _memory_limit(self, code: OwnCode | None) -> int | None:
         """Return the lower of the site's limit and the limit for the job's code; None if there is neither."""
-        limits = None if code is None else code.limits
-        of_code = None if limits is None else limits.memory_bytes
+        of_code = None if code is None else address_limit(code.limits, code.base_bytes)
         return min((limit for limit in (self._memory_bytes, of_code) if limit), default=None)
 
     def _keeps_rows(self, data: LocalData | None) -> bool:
@@ -982,7 +1027,7 @@ class Trainers:
             found = path.lstat()
         except OSError as error:
             raise AttemptFailed(f"{path} is not there", why=error.strerror or "") from None
-        if not stat.S_ISREG(found.st_mode) or found.st_size > FILE_BYTES_MAX:
+        if not stat.S_ISREG(found.st_mode) or found.st_size > BLOB_BYTES_MAX:
             raise AttemptFailed(f"{path} is not a plain file, or is too large")
         return path
 
@@ -996,11 +1041,12 @@ class Trainers:
                 path.unlink(missing_ok=True)
 
 
-def _file_size_limit(code: OwnCode | None) -> int:
-    """Return the size of the largest file that the job's code may write; 0 for the default."""
-    if code is None or code.limits is None:
+def _count_values(parameters: Path) -> int:
+    """Return the number of values in a file of parameters; 0 if it is damaged, which its reader then reports."""
+    try:
+        return sum(tensor.end - tensor.start for tensor in read_header(parameters).tensors.values()) // VALUE_BYTES
+    except (OSError, Malformed):
         return 0
-    return min(code.limits.update_bytes, code.limits.disk_bytes)
 
 
 @contextlib.asynccontextmanager

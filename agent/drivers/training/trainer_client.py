@@ -10,18 +10,23 @@ checked (``agent.logic.training.code_report_filter``); the process is suspended 
 
 import asyncio
 import hmac
+import os
 import re
+import shutil
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import field, replace
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import append, shorten
 from agent.drivers.training.code_resource_monitor import CodeLimits, CodeWatch, size_of
+from agent.drivers.training.model_limits import check_can_travel, for_model
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.worker_process import WorkerProcess
+from agent.foundation.disk_space import format_bytes
 from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CHECKPOINT, CodeBundle, Words, parse_bundle, words
 from agent.logic.training.code_report_filter import EXCEEDED, NO_MEMORY, checked_metrics, is_of_code, summary_for_others
@@ -31,17 +36,21 @@ from agent.logic.training.parameter_header import HEADER_BYTES_MAX, LENGTH_BYTES
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
     DataOutline,
+    ExportRequest,
+    InitialiseRequest,
     InputsReply,
     InputsRequest,
     LoadReply,
     LoadRequest,
     LocalData,
     Metrics,
+    ModelSize,
     OutOfMemory,
     PrepareReply,
     PrepareRequest,
     TrainProgress,
     TrainReply,
+    TrainRequest,
     UseReply,
     UseRequest,
 )
@@ -86,6 +95,7 @@ class OwnCode(Struct):
     """Threads of all processes together."""
     packages: Path | None = None
     """Folder of unpacked packages that this site lacks."""
+    base_bytes: int = 0
 
     @property
     def base_for_folder(self) -> Path | None:
@@ -105,10 +115,14 @@ def read_code(files: JobFiles, limits: CodeLimits, threads: int) -> OwnCode:
     Raises:
         Malformed: it is no bundle.
         OSError: it cannot be read.
+        AttemptFailed: the base cannot be read.
     """
     with files.code.open("rb") as file:
         bundle = parse_bundle(file.read(BUNDLE_BYTES_MAX + 1))
     code = OwnCode(files, bundle, words(bundle), limits, limits.threads or threads)
+    if files.base is not None:
+        with opened(files.base) as base:
+            code = replace(code, base_bytes=os.fstat(base).st_size)
     return replace(code, threads=max(code.threads, code.processes))
 
 
@@ -152,6 +166,8 @@ class JobTrainer:
                 worker.idle_looks = WAITING_LOOKS
         self.samples = self.holdout = self.new_rows = 0
         self.loaded = LoadReply()
+        self.limits = CodeLimits() if code is None else code.limits
+        """Those of own code, which grow with its model once that is built."""
         self.has_independent_rows = False
         """It is known that ``load`` converts each row by itself."""
         self._columns: Sequence[ColumnInfo] = ()
@@ -213,8 +229,20 @@ class JobTrainer:
         if self.code is None:
             await self.ask(LoadRequest(), expect=LoadReply, timeout_s=PREPARE_S_MAX)
         elif is_loaded:
-            self.loaded = await self.ask(LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s)
+            await self._load(job, self.code)
         self._job = job
+
+    async def _load(self, job: Job, code: OwnCode) -> None:
+        free_bytes = await asyncio.to_thread(self.free_bytes)
+        limits_for = partial(for_model, code.limits, base_bytes=code.base_bytes, free_bytes=free_bytes)
+        self.limits = limits_for(ModelSize(), round_s=0.0)
+        self.loaded = await self.ask(LoadRequest(), expect=LoadReply, timeout_s=self.limits.request_s)
+        check_can_travel(self.loaded.size)
+        self.limits = limits_for(self.loaded.size, round_s=job.round_seconds)
+
+    def free_bytes(self) -> int:
+        """How much the disk has for the work folder, with the files that are in it."""
+        return shutil.disk_usage(self.folder).free + size_of(self.folder)
 
     async def _read_data(self, request: PrepareRequest, code: Sequence[int]) -> None:
         # A recipe's trainer that is prepared again keeps its tables.
@@ -286,13 +314,13 @@ class JobTrainer:
                 advanced(TrainProgress(share, self.samples, is_guess=not self._training_cpu_s))
 
         pids = [worker.pid for worker in self.workers]
-        watch = CodeWatch(pids, self.folder, code.limits, code.threads, self._training_cpu_s)
+        watch = CodeWatch(pids, self.folder, self.limits, code.threads, self._training_cpu_s)
         await asyncio.to_thread(shorten, self.folder.with_suffix(".log"))
         self._each(WorkerProcess.resume)
         watching = asyncio.create_task(watch.excess(report_estimate))
         asking = asyncio.create_task(
             self._ask_all(
-                request, descriptors, expect=expect, timeout_s=code.limits.request_s + SPARE_S, advanced=report
+                request, descriptors, expect=expect, timeout_s=self.limits.request_s + SPARE_S, advanced=report
             )
         )
         try:
@@ -302,10 +330,11 @@ class JobTrainer:
             reply = await asking
         except AttemptFailed as error:
             if isinstance(error, OutOfMemory):
+                granted = f": [training.code] memory_mib grants {format_bytes(self.limits.memory_bytes)}"
                 raise OutOfMemory(
                     NO_MEMORY,
                     why=error.what,
-                    summary=NO_MEMORY,
+                    summary=NO_MEMORY + granted * isinstance(request, LoadRequest),
                     mend="raise memory_mib in [training.code], or give the machine more memory",
                 ) from None
             raise self.filtered(error) from None
@@ -316,7 +345,19 @@ class JobTrainer:
             await asyncio.gather(asking, watching, return_exceptions=True)
         if isinstance(reply, TrainReply):
             self._training_cpu_s = watch.cpu_s
+        self._check_result_size(request)
         return reply
+
+    def _check_result_size(self, request: object) -> None:
+        """Enforce a limit of files that follows the model; the kernel enforces one that the operator has set."""
+        if not isinstance(request, InitialiseRequest | TrainRequest | ExportRequest):
+            return
+        result = self.folder / request.file
+        with suppress(FileNotFoundError):  # the caller says so
+            if result.lstat().st_size > (limit := self.limits.update_bytes):
+                result.unlink()
+                why = f"it has more than {limit >> 20} MiB; the limit is [training.code] update_mib"
+                raise AttemptFailed(f"the job's code has written too large a {result.name}", why=why, summary=EXCEEDED)
 
     def filtered(self, error: AttemptFailed) -> AttemptFailed:
         """Return an error of the job's own code with a ``summary`` that other sites may see."""
@@ -391,7 +432,7 @@ class JobTrainer:
         """How much a request may write to the work folder."""
         if self.code is None:
             return FREE_BYTES
-        return max(0, self.code.limits.disk_bytes - size_of(self.folder, files_max=self.code.limits.files_max))
+        return max(0, self.limits.disk_bytes - size_of(self.folder, files_max=self.code.limits.files_max))
 
     def checked(self, metrics: Metrics) -> Metrics:
         """Return the metrics that may leave the site, and the number of samples held out.

@@ -292,6 +292,8 @@ class ExportRequest(Struct):
     """
     fallback: AnswerForm = ""
     """One of ``FALLBACKS``."""
+    is_adapter_only: bool = omitted(False)
+    """With ``as_folder``: the site has no room for the merged model."""
 
 
 class ServeRequest(Struct):
@@ -384,6 +386,18 @@ class InputsReply(Struct):
     inputs: InputSpecs = ()
 
 
+class ModelSize(Struct):
+    """How large a job's model is; a tied weight counts once."""
+
+    values: Counter = 0
+    """Of all parameters."""
+    shared_values: Counter = 0
+    """Of the tensors that travel."""
+    trained_values: Counter = 0
+    trained_bytes: Counter = 0
+    """In the model's own types."""
+
+
 class LoadReply(Struct):
     """The job's code can be used."""
 
@@ -391,6 +405,7 @@ class LoadReply(Struct):
     """Whether the base is a folder and the model is from transformers, so that the result can be a folder too."""
     kind: PublishedKind = ""
     """The kind of model that such a folder is published as."""
+    size: ModelSize = ModelSize()
 
 
 class UseReply(Struct):

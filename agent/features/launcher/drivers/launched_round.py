@@ -46,7 +46,7 @@ class LaunchedRound:
     def __init__(self, attempt: Attempt, trainer: JobTrainer, advanced: Callable[[TrainProgress], object]) -> None:
         """Use ``launched_round``."""
         assert trainer.code is not None, "recipes train on the agent's machine"
-        self._attempt, self._trainer, self._code, self._advanced = attempt, trainer, trainer.code, advanced
+        self._attempt, self._trainer, self._advanced = attempt, trainer, advanced
         self._reported_at = 0.0
 
     async def queue(self, order: RankInstructions, files: dict[str, Path | None], wait_s: float) -> None:
@@ -116,7 +116,7 @@ class LaunchedRound:
 
     def _check_limits(self, after_s: float) -> None:
         """Enforce the limits that protect the agent's machine and the shared folder; the engine has the others."""
-        attempt, limits = self._attempt, self._code.limits
+        attempt, limits = self._attempt, self._trainer.limits
         attempt.copy_output(0)
         shorten(self._trainer.folder.with_suffix(".log"))
         printed = max((attempt.folder.path / names.LOG.format(rank)).lstat().st_size for rank in attempt.states)
@@ -156,7 +156,7 @@ class LaunchedRound:
         incoming = work.with_name("incoming")
         shutil.rmtree(incoming, ignore_errors=True)
         incoming.mkdir()
-        self._attempt.folder.take(names.WORK, incoming, is_wanted, self._code.limits.disk_bytes, FILES_MAX)
+        self._attempt.folder.take(names.WORK, incoming, is_wanted, self._trainer.limits.disk_bytes, FILES_MAX)
         new = {path.name for path in incoming.iterdir()}
         _delete(work, is_wanted, new)
         for name in new:
@@ -213,7 +213,7 @@ async def launched_round(
         str(shared / names.WORK),
         data.path,
         launcher.threads,
-        file_bytes=min(code.limits.update_bytes, code.limits.disk_bytes),
+        file_bytes=min(trainer.limits.update_bytes, trainer.limits.disk_bytes),
         rank=Rank(0, count, network="open" if launcher.is_open and data.needs_approval else "sealed"),
         packages=str(shared / names.PACKAGES) if code.packages else "",
         base=str(shared / names.BASE) if code.base_for_folder else "",

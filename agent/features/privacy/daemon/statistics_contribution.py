@@ -266,7 +266,7 @@ class StatisticsContribution:
 
     async def _read(self, request: str, bound: DatasetSection) -> DataSums | SumsFailed:
         training = self._settings.training
-        limits = (training.memory_bytes, training.code.memory_mib << 20)
+        limits = (training.memory_bytes, training.code.reader_memory_bytes)
         memory_bytes = min((limit for limit in limits if limit), default=0)
         data = bound.local_data()
         # Original data beside samples need not have the key that requests have.
