@@ -50,6 +50,17 @@ NO_LOSS: Final = "the round's parameters give no finite loss on the hold-out"
 MISSING_VALUES: Final = "the data that load returns have missing values (NaN)"
 NOT_PAIRS: Final = "the default training takes (inputs, targets): two tensors of one length, or a Dataset of such pairs"
 OWN_LOOP: Final = "SCAFFOLD corrects the steps of the default training, and the code has its own"
+NEEDS_RUN: Final = (
+    "round_steps and round_seconds cannot stop a train that loops by itself: write train(model, data, run), and loop"
+    " over run.batches(data)"
+)
+NO_LOOP: Final = "the job's steps, seconds and shared samples come from run.batches(data), which train has not called"
+NO_BATCH: Final = (
+    "train has drawn no batch: loop over run.batches(data), with data that are not empty and no used-up generator"
+)
+RUN_WITH_EPSILON: Final = (
+    "with epsilon, train cannot take run, because nothing that has seen the rows may outlive its round"
+)
 NO_METRICS: Final = "evaluate does not return a dict of at most 8 names and numbers"
 NO_ANSWERS: Final = "predict does not return a dict with a fitting value for each row; atoll job try says why"
 NOT_SERVED: Final = "requests cannot be answered with this predict"
@@ -154,6 +165,10 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
         MISSING_VALUES,
         NOT_PAIRS,
         OWN_LOOP,
+        NEEDS_RUN,
+        NO_LOOP,
+        NO_BATCH,
+        RUN_WITH_EPSILON,
         NOT_SCORES,
         NO_PREDICTION,
         NOT_EQUAL,

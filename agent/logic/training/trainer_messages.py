@@ -265,6 +265,8 @@ class TrainRequest(Struct):
     rounds: Counter = omitted(0)
     passes: Counter = omitted(0)
     """The job's present length, which an extension may have raised; 0: as in ``PrepareRequest.job``."""
+    passes_done: Annotated[float, Range(0.0, 1e12)] = omitted(0.0)
+    """Passes over the shared dataset that earlier rounds have made; 1.5 is the middle of the second."""
 
 
 class ShardRequest(Struct):

@@ -23,10 +23,13 @@ from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.data.images.image_dataset import ImageDataset
 from agent.workers.data.samples import collated, is_dataset
+from agent.workers.training.batch_forms import rows_of_tensor
 from agent.workers.training.checkpoints import Checkpoints
-from agent.workers.training.data_parallel import Processes
+from agent.workers.training.data_parallel import PART_ROWS_MIN, Processes
 from agent.workers.training.metric_counting import Counted, count_classes, count_values
 from agent.workers.training.model_outputs import prediction
+from agent.workers.training.round_steps import RoundSteps
+from agent.workers.training.shared_samples import SharedSamples
 
 BLOCK_BATCHES = 64
 """Batches converted to floats at a time: 6 MiB at batch 32 of 28 x 28."""
@@ -87,13 +90,35 @@ def train_locally(
                     continue
                 if len(all_rows) >= least:
                     factor = processes.begin_batch(len(all_rows), len(batch))
-                    gradients = _gradients(model, trained, batch, answers, job, factor)
+                    gradients = _gradients(_batch_loss(model, batch, answers, job, factor), trained, factor)
                     _step(trained, processes.mean(gradients), job, correction)
                     steps += 1
                 advanced(done / batches_all)
                 if checkpoints is not None:
                     checkpoints.save_if_due(done, steps, batches_all)
     return steps
+
+
+def train_in_steps(
+    model: nn.Module, data: object, job: Job, steps: RoundSteps, correction: Sequence[Tensor], processes: Processes
+) -> None:
+    """As ``train_locally``, for a job with a shared dataset or a length of rounds; ``steps`` gives the batches."""
+    is_shared = isinstance(data, SharedSamples)
+    if not is_shared:
+        count_of(data)  # it explains data of another form
+    processes.check_batch(job.batch)
+    trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
+    norms = [module for module in model.modules() if isinstance(module, _BatchNorm)]
+    device = device_of(model)
+    for batch in steps.draw(data, select=pairs_of, part_rows_min=PART_ROWS_MIN):
+        inputs, targets = pairs_of(batch.value, slice(count_of(batch.value))) if is_shared else batch.value
+        factor = processes.begin_batch(batch.rows, batch.own_rows)
+        # BatchNorm cannot train on a single sample, but each sample that is drawn counts as used.
+        for norm in norms:
+            norm.train(len(inputs) > 1 or job.batch == 1)
+        loss = _batch_loss(model, scaled(inputs.to(device)), targets.to(device), job, factor)
+        _step(trained, processes.mean(_gradients(loss, trained, factor)), job, correction)
+        steps.report(loss, None)
 
 
 def evaluate(model: nn.Module, data: object, batch: int = EVALUATION_BATCH) -> Counted:
@@ -161,16 +186,10 @@ def count_of(data: object) -> int:
             raise _not_pairs()
 
 
-def _rows_of(tensor: Tensor, rows: Tensor | slice) -> Tensor:
-    if tensor.dtype == torch.uint16:  # which PyTorch 2.9 cannot index
-        return tensor.view(torch.int16)[rows].view(torch.uint16)
-    return tensor[rows]
-
-
 def pairs_of(data: Any, rows: Tensor | slice) -> tuple[Tensor, Tensor]:
     """Return the inputs and targets of some rows."""
     if not is_dataset(data):
-        return _rows_of(data[0], rows), _rows_of(data[1], rows)
+        return rows_of_tensor(data[0], rows), rows_of_tensor(data[1], rows)
     numbers = [*range(len(data))[rows]] if isinstance(rows, slice) else rows.tolist()
     samples = data.batch(numbers) if isinstance(data, ImageDataset) else [data[row] for row in numbers]
     if not all(isinstance(sample, tuple | list) and len(sample) == 2 for sample in samples):  # noqa: PLR2004 - pairs
@@ -203,16 +222,18 @@ def logits_and_classes(outputs: Tensor, targets: Tensor) -> tuple[Tensor, Tensor
     return outputs, targets.long()
 
 
-def _gradients(
-    model: nn.Module, trained: list[nn.Parameter], batch: Tensor, answers: Tensor, job: Job, factor: float
-) -> Sequence[Tensor]:
-    """Return the gradients of the loss times ``factor``."""
+def _batch_loss(model: nn.Module, batch: Tensor, answers: Tensor, job: Job, factor: float) -> Tensor:
     is_half = job.precision == "bf16"
     with torch.autocast(batch.device.type, torch.bfloat16) if is_half else nullcontext():
         loss = _loss(prediction(model(batch)), answers)
     # A huge label can leave finite parameters, from which no later cycle would recover.
     if job.repeat and not job.privacy.epsilon and factor and loss.isinf():
         raise AttemptFailed("training diverged", why="a loss is infinite", summary=DIVERGED)
+    return loss
+
+
+def _gradients(loss: Tensor, trained: list[nn.Parameter], factor: float) -> Sequence[Tensor]:
+    """Return the gradients of the loss times ``factor``."""
     loss = loss if factor == 1.0 else loss * factor
     return torch.autograd.grad(loss, trained, allow_unused=True, materialize_grads=True)
 

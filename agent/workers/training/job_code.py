@@ -21,6 +21,7 @@ from torch import nn
 
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, Words, keyword_arguments
+from agent.logic.bundles.site_parameters import RUN
 from agent.logic.training.code_report_filter import NEEDS_DATA, NO_ANSWERS, NO_MODEL
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.bundles.bundle_module import BundleModule, forget_modules
@@ -64,6 +65,12 @@ class JobCode:
         if (found := self.function("predict")) is None:
             raise AttemptFailed("predict is no function", summary=NO_ANSWERS)
         return found
+
+    @property
+    def takes_run(self) -> bool:
+        """Whether ``train`` gets the site's ``Run``."""
+        train = self.function("train")
+        return train is not None and RUN not in self.arguments and asks_for(train, RUN)
 
     @property
     def variables(self) -> list[object]:
@@ -133,10 +140,15 @@ def site_arguments(train: Callable[..., Any], checkpoint: Path, round_: int) -> 
     """What the site gives ``train`` after model and data; the job's own arguments replace these."""
     taken = inspect.signature(train).parameters
     found: dict[str, Any] = {CHECKPOINT: checkpoint} if CHECKPOINT in taken else {}
-    one = taken.get(ROUND)
-    if one is not None and one.default is one.empty and ROUND not in [*taken][:2]:
+    if asks_for(train, ROUND):
         found[ROUND] = round_
     return found
+
+
+def asks_for(function: Callable[..., Any], name: str) -> bool:
+    """Whether the function has a parameter of this name after model and data, and no default for it."""
+    taken = inspect.signature(function).parameters
+    return name in [*taken][2:] and taken[name].default is inspect.Parameter.empty
 
 
 def imported_anew(bundle: CodeBundle, folder: Path) -> JobCode:

@@ -17,14 +17,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import torch
-from torch import distributed, nn
+from torch import nn
 from torch.nn.parameter import is_lazy
 
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.training_extensions import load_recipes
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
+from agent.logic.bundles.site_parameters import RUN
 from agent.logic.training.built_in_metrics import all_metrics
 from agent.logic.training.code_report_filter import (
     BASE_DIFFERS,
@@ -35,7 +37,6 @@ from agent.logic.training.code_report_filter import (
     NO_EXAMPLE_HERE,
     NO_SHAPE,
     NOT_RUN,
-    OWN_LOOP,
     ROWS_TOGETHER,
 )
 from agent.logic.training.recipe_permission import describe_missing_recipe
@@ -77,6 +78,7 @@ from agent.wire.data_minimum import NO_MINIMUM
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo
 from agent.wire.internal.collected_data import TaughtAlarm
 from agent.wire.mesh_calls import MetricCounts
+from agent.wire.training_work import Work
 from agent.workers.aggregation.parameter_files import Parameters, check_finite, mapped, read, write
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
@@ -84,23 +86,23 @@ from agent.workers.data.persons import count_units, require_minimum
 from agent.workers.data.samples import count_samples
 from agent.workers.sandbox.freed_memory_wiping import overwritten
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
-from agent.workers.training import checkpoints, scaffold
+from agent.workers.training import scaffold
 from agent.workers.training.answers.answer_numbers import unpacked
 from agent.workers.training.answers.predict_evaluation import evaluate_with_predict
 from agent.workers.training.answers.verdict import Judge, names_to_check
 from agent.workers.training.bad_rows import require_good_rows
 from agent.workers.training.base_model import BaseModel
-from agent.workers.training.data_parallel import Processes
-from agent.workers.training.default_loop import check_complete, device_of, evaluate, train_locally
+from agent.workers.training.default_loop import check_complete, device_of, evaluate
 from agent.workers.training.export import call, export_checked
 from agent.workers.training.export_check import ExportCheck
 from agent.workers.training.exporter import Exporter
-from agent.workers.training.fedprox import proximal_term
 from agent.workers.training.hugging_face.base_files import write_vocabularies
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained, published_kind, transformers_model
 from agent.workers.training.hugging_face.publishing import check_publishable, check_published
-from agent.workers.training.job_code import JobCode, site_arguments, takes_table
+from agent.workers.training.job_code import JobCode, asks_for, takes_table
+from agent.workers.training.kept_model import KeptModel
 from agent.workers.training.load_check import check_load
+from agent.workers.training.local_rounds import Attempt, LocalRounds, Outcome
 from agent.workers.training.metrics_validation import compared, differing, results
 from agent.workers.training.moved_classes import move_classes
 from agent.workers.training.naming.preprocessing import Preprocessing
@@ -119,6 +121,9 @@ from agent.workers.training.state_dicts import (
     parameters_of,
     personal_of,
     set_parameters,
+    trained_state,
+    update_of,
+    write_state,
 )
 from agent.workers.training.taught_alarms import read_alarms, with_alarms
 from agent.workers.training.tensors_kept_between_rounds import KeptTensors
@@ -161,6 +166,8 @@ class Trainer:
         self._job: Job | None = None
         self._bundle: CodeBundle | None = None
         self._code: JobCode | None = None
+        self._rounds: LocalRounds | None = None
+        """Comes with ``_code``."""
         self._recipe_trainer: RecipeTrainer | None = None
         """Answers the requests instead, if a feature brings the job's recipe."""
         self._base: BaseModel | None = None
@@ -202,6 +209,8 @@ class Trainer:
         try:
             return self._answer(message, descriptors)
         except BaseException as error:
+            if self._rounds is not None and isinstance(message, TrainRequest):
+                self._rounds.forget()  # the optimizer's state may have diverged, or be half of a step ahead
             if self._outline is not None:
                 print("this step has had made-up rows instead of the site's; see docs/compliance/privacy.md")  # noqa: T201 - into the job's log
             if self._code is not None and self._prepared_job().code:
@@ -218,6 +227,8 @@ class Trainer:
             return self._recipe_trainer.answer(message, descriptors)
         if isinstance(message, CheckRequest):  # TF32 has three digits, so a correct file would seem to differ
             torch.backends.cudnn.allow_tf32 = torch.backends.cuda.matmul.allow_tf32 = False
+            if self._rounds is not None:
+                self._rounds.forget()  # the rounds are over, and the check's model needs the memory
         match message, descriptors:
             case PrepareRequest(), [*files]:
                 return self._prepare(message, files)
@@ -257,7 +268,7 @@ class Trainer:
                 raise AssertionError(f"{type(message).__name__} with {len(descriptors)} descriptors")
 
     def _prepare(self, prepare: PrepareRequest, files: list[int]) -> PrepareReply:
-        self._job = self._code = self._base = self._recipe_trainer = None
+        self._job = self._code = self._rounds = self._base = self._recipe_trainer = None
         self._private.require(prepare.job)
         files, row_files = files[: (own := len(files) - prepare.row_files)], files[own:]
         if recipe := None if files else _find_optional_recipe(prepare.job):
@@ -339,8 +350,15 @@ class Trainer:
         torch.set_num_threads(self._threads)
         self._seed("import")
         code = JobCode(self._bundle, self._source)
-        if job.correction == "scaffold" and code.function("train"):
-            raise AttemptFailed(OWN_LOOP, mend="leave out correction, or train", summary=OWN_LOOP)
+        rounds = LocalRounds(
+            job,
+            code,
+            folder=self._folder,
+            rank=self._rank,
+            secret=self._secret + f" {job.seed} {self._data.part if self._data else 0}".encode(),
+            private=self._private,
+            advanced=self._report_progress,
+        )
         if self._tables is not None and job.privacy.is_dp_sgd:
             self._load_rows(code, self._tables, self._bundle)
         elif self._tables is not None:
@@ -359,7 +377,7 @@ class Trainer:
                 kept, held_out = map(count_samples, self._loaded)
                 made_up = table.count - self._tables[0].count
                 self._require_minimum([kept and max(0, kept - made_up), held_out])
-        self._code = code
+        self._code, self._rounds = code, rounds
         model = self._initial_for_privacy() if job.privacy.epsilon else self._initial()[0]
         reply = self._describe_model(model)
         if job.code and job.publish and not (job.publish_as or reply.kind):
@@ -541,6 +559,19 @@ class Trainer:
         set_parameters(model, parameters, label, self._share)  # last: a tied weight is in both
         return model
 
+    def _current_model(self, parameters: Parameters, before: int = ROUNDS_MAX + 1) -> nn.Module:
+        """As ``_model``; a job that keeps its model builds it only once, and gets the values copied into it."""
+        job, rounds = self._prepared_job(), self._local_rounds()
+        if rounds.kept is None and not rounds.keeps_model:
+            return self._model(parameters, before)
+        if rounds.kept is None:
+            model = self._model(parameters, before=0).to(self._device(None))
+            rounds.kept = KeptModel(model, parameters.label, self._share)
+            if not job.evaluate_only:
+                freeze_statistics(model.train(), self._share)
+        rounds.kept.load(parameters, self._personal.newest(before))
+        return rounds.kept.model
+
     def _build(self, table: ColumnTable | None, *, is_other: bool = False) -> nn.Module:
         """``is_other``: as for ``made_up_table``."""
         seed_everything("initial", self._prepared_job().seed)
@@ -594,105 +625,106 @@ class Trainer:
         move_classes(self._exporter(model), json.loads(moved), will_train=will_train)
 
     def _train(self, train: TrainRequest, base: int, carried: list[int]) -> TrainReply:
-        job, code = self._prepared_job(), self._loaded_code()
+        job, rounds = self._prepared_job(), self._local_rounds()
         if self._tables is None:
             raise UsageError("this trainer was given no data")
         parameters = read(base)
-        model = self._model(parameters, train.round)
+        model = self._current_model(parameters, train.round)
         is_evaluated = not (job.privacy.is_enforced or (job.privacy.epsilon and train.is_trial))
         found = self._evaluate(model, train.round) if is_evaluated else EvaluateReply(())
         if job.evaluate_only:  # an update with the round's own digest travels nowhere
             self._write(parameters, train.file)
             return TrainReply(found.metrics, 0.0, found.counts)
-        model.to(self._device(code.function("train")))
         corrected = None
         if job.correction == "scaffold":
             corrected = scaffold.correction(
                 parameters, read(carried[0]) if carried else None, scaffold.newest(self._folder, train.round)
             )
-        model.train()
-        freeze_statistics(model, self._share)
-        seed = self._seed("round", train.round, train.site_seed)
-        began, steps = time.monotonic(), 0
-        checkpoint = checkpoints.path_for(
-            self._folder, train.round, train.start, train.site_seed, self._tables[0].count
-        )
-        with (
-            checkpoints.removed_after(checkpoint) if self._is_first else nullcontext(),
-            code.reported(),
-            proximal_term(model, 0.0 if job.privacy.is_dp_sgd else job.proximal),
-        ):
-            if job.privacy.is_dp_sgd:
-                self._train_with_dp_sgd(model, train, checkpoint)
-            elif (own := code.function("train")) is not None:
-                self._train_with(own, model, self._loaded[0], train, checkpoint)
-            else:
-                extra = () if corrected is None else corrected.gradients(model)
-                room_bytes = train.room_bytes if self._is_first else 0  # the others only read it
-                kept = checkpoints.Checkpoints(checkpoint, model, room_bytes)
-                processes = Processes(self._rank.number, self._rank.processes)
-                with processes.connected(model):
-                    steps = train_locally(
-                        model, self._loaded[0], job, seed, extra, self._report_progress, kept, processes
-                    )
+        if rounds.kept is None:
+            model.to(self._device(self._loaded_code().function("train")))
+            freeze_statistics(model.train(), self._share)
+        began = time.monotonic()
+        outcome = self._train_model(model, train, corrected)
+        if (earlier := self._find_trained_instead(model, parameters)) is not None:
+            rounds.kept = KeptModel(earlier, parameters.label, self._share)
+            model = self._current_model(parameters, train.round)
+            outcome = self._train_model(model, train, corrected)
         train_s = time.monotonic() - began
-        update = parameters_of(model, parameters.label, self._share)
-        personal = personal_of(model, parameters.label, self._share)
+        if job.privacy.is_dp_sgd and self._loaded_code().function("train"):
+            self._private.check_model(model, self._share, job.privacy)  # it may have unfrozen a layer that stays here
         try:
-            check_finite(update)
-            check_finite(personal)
+            self._write_update(model, parameters, train, corrected, outcome.steps)
         except Malformed as error:
+            self._place(train.file).unlink(missing_ok=True)
             check_complete(self._loaded[0] if train.is_trial or not job.privacy.epsilon else None)
             raise AttemptFailed(
                 "training diverged", why=error.what, mend="lower learning_rate", summary=DIVERGED
             ) from None
+        return TrainReply(found.metrics, train_s, found.counts, outcome.spans, outcome.work)
+
+    def _train_model(self, model: nn.Module, train: TrainRequest, corrected: scaffold.Correction | None) -> Outcome:
+        assert self._tables is not None, "the caller checks it"
+        if not model.training:  # otherwise a kept model's layers stay in the modes that the code has given them
+            model.train()
+        seed = self._seed("round", train.round, train.site_seed)
+        data = self._loaded[0] if self._shared is None else self._shared.samples(train.spans)
+        correction = () if corrected is None else corrected.gradients(model)
+        return self._local_rounds().train(Attempt(train, model, data, self._tables[0].count, seed, correction))
+
+    def _find_trained_instead(self, model: nn.Module, parameters: Parameters) -> nn.Module | None:
+        """Return the earlier model that the code has trained, if it has left the round's own as it was."""
+        earlier = None if self._prepared_job().privacy.epsilon else self._local_rounds().earlier.find_trained()
+        if earlier is None or _has_changed(model, parameters, self._share):
+            return None
+        print("train has trained an earlier round's model, so this site keeps that one from now on")  # noqa: T201 - into the log
+        return earlier
+
+    def _write_update(
+        self,
+        model: nn.Module,
+        start: Parameters,
+        train: TrainRequest,
+        corrected: scaffold.Correction | None,
+        steps: int,
+    ) -> None:
+        """Write the update, and keep what stays here; raises ``Malformed`` if either is not finite."""
+        personal = personal_of(model, start.label, self._share)
+        check_finite(personal)
         if corrected is None:
-            self._write(update, train.file)
+            with self._place(train.file).open("wb") if self._is_first else nullcontext() as file:
+                write_state(trained_state(model, start, self._share), start.label, file, start)
         else:
-            controls = corrected.after(parameters, update, steps, job.learning_rate)
+            update = update_of(model, start, self._share)
+            check_finite(update)
+            controls = corrected.after(start, update, steps, self._prepared_job().learning_rate)
             self._write(scaffold.with_own(update, controls), train.file)
             if self._is_first:
                 scaffold.keep(self._folder, train.round, update.label, controls)
         if personal.tensors and self._is_first:
             self._personal.keep(train.round, personal)
-        return TrainReply(found.metrics, train_s, found.counts)
-
-    def _train_with_dp_sgd(self, model: nn.Module, train: TrainRequest, checkpoint: Path) -> None:
-        job = self._prepared_job()
-        if (own := self._loaded_code().function("train")) is None:
-            self._private.train(job, model, train, self._report_progress, None)
-            return
-
-        def run_own_loop(data: object) -> None:
-            # The steps of an interrupted attempt would come on top of those that the round pays for.
-            checkpoints.remove(self._folder.glob(f"{checkpoint.name}*"))
-            self._train_with(own, model, data, train, checkpoint)
-
-        self._private.train(job, model, train, self._report_progress, run_own_loop)
-        self._private.check_model(model, self._share, job.privacy)  # it may have unfrozen a layer that stays here
-
-    def _train_with(
-        self, own: Callable[..., Any], model: nn.Module, data: object, train: TrainRequest, checkpoint: Path
-    ) -> None:
-        more = site_arguments(own, checkpoint, train.whole_round or train.round)
-        own(model, data, **more | self._loaded_code().arguments)
-        if distributed.is_initialized():  # the next round does it again
-            distributed.destroy_process_group()
 
     def _evaluate(self, model: nn.Module, round_: int = 0) -> EvaluateReply:
         """Evaluate the model on the hold-out, with the code's function or the default one; round 0: at the end."""
-        code, (_, held_out) = self._loaded_code(), self._loaded
+        code, kept = self._loaded_code(), self._local_rounds().kept
         if self._tables is None:
             raise UsageError("this trainer was given no data")
+        if kept is not None and model is kept.model:
+            with kept.borrowed():
+                return self._compute_metrics(model.eval(), round_)
+        device = self._device(None if self._has_predict or code.takes_run else code.function("evaluate"))
+        return self._compute_metrics(model.eval().to(device), round_)
+
+    def _compute_metrics(self, model: nn.Module, round_: int) -> EvaluateReply:
+        code, (_, held_out) = self._loaded_code(), self._loaded
         own, batch = code.function("evaluate"), self._prepared_job().batch
-        model.eval().to(self._device(None if self._has_predict else own))
+        more = {RUN: self._local_rounds().run} if own and code.takes_run and asks_for(own, RUN) else {}
         self._seed("evaluate", round_)
         with code.reported(), torch.no_grad():
             if self._prepared_job().privacy.is_dp_sgd:
                 return EvaluateReply((), self._count_privately(model))
             if self._bundle is not None and self._held_out is not None:
                 return EvaluateReply(*evaluate_with_predict(model, code, self._bundle, self._held_out, held_out, batch))
-            return EvaluateReply(*(results(own(model, held_out)) if own else evaluate(model, held_out, batch)))
+            return EvaluateReply(*(results(own(model, held_out, **more)) if own else evaluate(model, held_out, batch)))
 
     def _count_privately(self, model: nn.Module) -> MetricCounts | None:
         code, bundle = self._loaded_code(), self._bundle
@@ -706,7 +738,7 @@ class Trainer:
 
     def _evaluate_result(self, parameters: Parameters) -> EvaluateReply:
         """Evaluate parameters, and find out whether others would get the same without what stays here."""
-        model, personal = self._model(parameters, before=0), self._personal.newest(ROUNDS_MAX + 1)
+        model, personal = self._current_model(parameters, before=0), self._personal.newest(ROUNDS_MAX + 1)
         if personal is None or holds(model, personal):  # buffers that training has not changed
             return self._evaluate(model)
         try:
@@ -714,7 +746,7 @@ class Trainer:
         except AttemptFailed:
             bare = ()
         del model
-        found = self._evaluate(self._model(parameters))
+        found = self._evaluate(self._current_model(parameters))
         return replace(found, is_personal=differing(found.metrics, bare) is not None)
 
     def _check(self, parameters: Parameters, exported: int) -> CheckReply:
@@ -776,11 +808,11 @@ class Trainer:
             return self._built_on if self._built_on.type == "cuda" else torch.device("cpu")
         return torch.device("cuda", self._rank.local)
 
-    def _report_progress(self, done: float) -> None:
+    def _report_progress(self, done: float, work: Callable[[], Work | None] = lambda: None) -> None:
         """Also while the files of a folder are read, which may take longer than any time-out."""
         if (now := time.monotonic()) - self._reported_at >= PROGRESS_EVERY_S:
             self._reported_at = now
-            self._on_progress(TrainProgress(done, self._tables[0].count if self._tables else 1))
+            self._on_progress(TrainProgress(done, self._tables[0].count if self._tables else 1, work=work()))
 
     def _export(self, request: ExportRequest, parameters: Parameters) -> Written:
         job, file = self._prepared_job(), self._place(request.file)
@@ -812,10 +844,20 @@ class Trainer:
             raise UsageError("no job was prepared")
         return self._job
 
+    def _local_rounds(self) -> LocalRounds:
+        if self._rounds is None:
+            raise UsageError("the job's code was not loaded")
+        return self._rounds
+
     def _loaded_code(self) -> JobCode:
         if self._code is None:
             raise UsageError("the job's code was not loaded")
         return self._code
+
+
+def _has_changed(model: nn.Module, start: Parameters, share: Sequence[str]) -> bool:
+    now = update_of(model, start, share).tensors
+    return not all(name in start.tensors and np.array_equal(now[name], start.tensors[name]) for name in now)
 
 
 def _explain_classes(table: ColumnTable, declared: Sequence[str]) -> None:

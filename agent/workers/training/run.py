@@ -1,0 +1,102 @@
+"""``Run``: what a job's ``train`` gets for its parameter ``run``."""
+
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
+
+import torch
+from torch import Tensor, nn
+
+from agent.logic.training.trainer_messages import Rank
+from agent.workers.training.batch_forms import moved_to
+from agent.workers.training.parallel_model import parallelize
+from agent.workers.training.round_steps import RoundSteps
+
+KeptT = TypeVar("KeptT")
+
+
+class Run:
+    """The training of one job in one process. It is the same object in every round, so kept objects may refer to it."""
+
+    def __init__(self, rank: Rank, device: torch.device) -> None:
+        """``device``: where the model is."""
+        self.device = device
+        self.rank, self.processes = rank.number, rank.processes
+        self.is_restarted = False
+        """The job is past its first round, but this process has kept nothing."""
+        self._kept: dict[str, Any] = {}
+        self._round: RoundSteps | None = None
+
+    @property
+    def round(self) -> int:
+        """The round's number, counted from 1."""
+        return self._current().round
+
+    @property
+    def rounds(self) -> int:
+        """The most rounds that the job has; ``atoll job extend`` raises it."""
+        return self._current().rounds
+
+    @property
+    def steps(self) -> int | None:
+        """The steps of the whole job; None if they are not known in advance."""
+        return self._current().steps
+
+    @property
+    def progress(self) -> float:
+        """The share of the job that is done, from 0 to 1; it grows with each step."""
+        return self._current().progress
+
+    @property
+    def step(self) -> int:
+        """The job's global step, counted from 0: in a loop that of the current batch, otherwise that of the next."""
+        return self._current().step
+
+    @property
+    def epoch(self) -> int:
+        """The pass over the data that the current batch is from, counted from 0."""
+        return self._current().epoch
+
+    def keep(self, name: str, make: Callable[[], KeptT]) -> KeptT:
+        """Return the object of this name; ``make`` is called only if this process does not have it yet."""
+        if not callable(make) or isinstance(make, nn.Module):
+            raise TypeError(f"run.keep needs a function that makes the object: write run.keep({name!r}, lambda: ...)")
+        if name not in self._kept:
+            self._kept[name] = make()
+        kept: KeptT = self._kept[name]
+        return kept
+
+    def batches(self, data: Any, size: int | None = None) -> Iterator[Any]:
+        """Iterate over batches on ``device``, until the round's steps, seconds or samples are used.
+
+        ``size``: the samples of a step, in all processes together; None: the job's ``batch``.
+        """
+        batches = self._current().draw(data, size)
+        if self.device.type == "cpu":
+            return (batch.value for batch in batches)
+        return (moved_to(batch.value, self.device) for batch in batches)
+
+    def report(self, *, loss: Tensor | float | None = None, tokens: Tensor | int | None = None) -> None:
+        """Note the mean loss and the tokens of what this process has computed since the last call.
+
+        Tensors are not read, so the call does not wait for a GPU.
+        """
+        self._current().report(loss, tokens)
+
+    def parallelize(self, model: nn.Module, **options: bool) -> nn.Module:
+        """Spread the model over the site's processes, and return the module to train; see ``parallelize``."""
+        return parallelize(model, self.device, **options)
+
+    def begin_round(self, steps: RoundSteps) -> None:
+        """For the trainer: begin an attempt at a round."""
+        self.is_restarted = self._round is None and steps.round > 1
+        self._round = steps
+
+    def forget(self) -> None:
+        """For the trainer: drop all that is kept."""
+        self._kept.clear()
+        self._round = None
+
+    def _current(self) -> RoundSteps:
+        if self._round is None:
+            raise RuntimeError("this part of run belongs to a round, and only train can use it")
+        return self._round
