@@ -199,6 +199,14 @@ def may_open_low_ports() -> bool:
     return SYSTEMD.exists() and "cap_net_bind_service" in _output("systemctl", "show", UNIT, shown)
 
 
+def allowed_namespaces() -> set[str] | None:
+    """The kinds of namespaces that the agent's unit lets it make; None if no unit limits them."""
+    if _unit() is None:
+        return None
+    shown = _output("systemctl", "show", UNIT, "--value", "--property=RestrictNamespaces").split()
+    return None if shown == ["no"] else set(shown) - {"yes"}
+
+
 def lacks_launcher_drop_in(folder: Path) -> bool:
     """Whether the agent's unit keeps it from writing to ``folder``, or from cleaning up after it is killed."""
     if _unit() is None:

@@ -14,6 +14,7 @@ from agent.cli.doctor.addresses import address_finding, ports_finding, proxy_fin
 from agent.cli.doctor.datasets import dataset_finding
 from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.doctor.state_files import find_damage
+from agent.cli.doctor.training_sandbox import compilers_finding, processes_finding
 from agent.cli.doctor.upstream_check import UpstreamCheck
 from agent.cli.shared.output import size
 from agent.config.settings import SiteSettings
@@ -66,6 +67,10 @@ def site_findings(settings: SiteSettings, *, is_running: bool, config: Path | No
         yield guarded(f"dataset {name}", partial(dataset_finding, name, bound, settings.samples_dir))
     if settings.training.launcher.command:
         yield guarded("launcher", partial(load_launcher(lambda launcher: launcher.check), settings))
+    elif settings.training.code.processes > 1 or settings.training.code.nccl:
+        yield guarded("training processes", partial(processes_finding, settings.training))
+    if settings.training.code.compile:
+        yield guarded("compilers", partial(compilers_finding, settings.training))
     if settings.tracing.collector is not None:
         yield guarded("tracing", partial(_tracing, settings))
     for name, part in settings.upstreams.items():

@@ -19,3 +19,9 @@ def can_confine_files() -> bool:
 def why_no_mount_namespace() -> str:
     """Try a mount namespace in a new process; return why it fails, or nothing."""
     return run_process(module_command("agent.workers.sandbox.mount_namespace"), TRIAL_S, cwd="/").reason
+
+
+def why_no_job_network(*, has_nccl: bool) -> str:
+    """Try the namespaces of a job with several processes in a new process; return why they fail, or nothing."""
+    command = [*module_command("agent.workers.sandbox.job_network_namespace"), *["--nccl"] * has_nccl]
+    return run_process(command, TRIAL_S, cwd="/").reason

@@ -90,4 +90,4 @@ async def hang_of(pid: int, liveness: Liveness, ask: Callable[[], object] = lamb
 
 def stat_fields(path: Path) -> list[str]:
     """Split a ``stat`` file after the name, which may contain spaces and brackets."""
-    return path.read_text().rpartition(") ")[2].split()
+    return path.read_text(errors="replace").rpartition(") ")[2].split()

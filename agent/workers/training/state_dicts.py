@@ -6,6 +6,8 @@ BatchNorm, masks, and half precision. Integers are rounded after the mean.
 For a tensor in half precision, the round's parameters are its master copy (Micikevicius et al. 2018). The model gets
 them rounded, and its update is the master copy plus what training has changed. Otherwise each round would round away
 the steps of the mean and of the outer optimizer that are smaller than half a unit in the last place.
+
+All processes must read a sharded model together, and only the first gets the values of its sharded tensors.
 """
 
 import warnings
@@ -23,6 +25,7 @@ from agent.logic.training.parameter_header import TIED
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.parameter_files import Floats, Parameters, check_finite, check_like, head_of
 from agent.workers.training.mapped_tensors import PIECE_VALUES
+from agent.workers.training.sharded_tensors import copy_into, gather
 
 HALF_TYPES = (torch.bfloat16, torch.float16)
 
@@ -33,8 +36,12 @@ def parameters_of(model: nn.Module, label: str, share: Sequence[str] = ()) -> Pa
     Raises:
         AttemptFailed: float32 cannot hold a tensor, or nothing is shared; the text names it.
     """
-    shared = shared_state(model, share)
-    return Parameters(label, {name: _as_float32(name, tensor) for name, tensor in shared.items()})
+    return _copy(shared_state(model, share), label)
+
+
+def _copy(state: Mapping[str, Tensor], label: str) -> Parameters:
+    gathered = ((name, gather(tensor)) for name, tensor in state.items())
+    return Parameters(label, {name: _as_float32(name, whole) for name, whole in gathered if whole is not None})
 
 
 def shared_state(model: nn.Module, share: Sequence[str], *, ties_once: bool = False) -> dict[str, Tensor]:
@@ -67,7 +74,9 @@ def write_state(
     if file is not None:
         file.write(head_of(_outline(state, label))[0])
     for name in sorted(state):
-        for piece in _pieces(name, state[name], start):
+        if (whole := gather(state[name])) is None:
+            continue
+        for piece in _pieces(name, whole, start):
             check_finite(Parameters(label, {name: piece}))
             if file is not None:
                 file.write(piece.data)
@@ -112,14 +121,8 @@ def _view(values: Floats) -> Tensor:
 def personal_of(model: nn.Module, label: str, share: Sequence[str]) -> Parameters:
     """Copy what was trained and is not shared. Frozen parameters are the same at each start."""
     frozen = frozen_names(model)
-    return Parameters(
-        label,
-        {
-            name: _as_float32(name, tensor)
-            for name, tensor in model.state_dict().items()
-            if not is_shared(name, share) and name not in frozen
-        },
-    )
+    state = model.state_dict()
+    return _copy({name: state[name] for name in state if not is_shared(name, share) and name not in frozen}, label)
 
 
 def set_parameters(model: nn.Module, parameters: Parameters, label: str, share: Sequence[str] = ()) -> None:
@@ -141,7 +144,7 @@ def fill(model: nn.Module, parameters: Parameters) -> None:
             if TIED in name:  # it has been filled under its first name
                 continue
             value, place = _view(tensor), state[name]
-            place.copy_(value if place.is_floating_point() else value.round())
+            copy_into(place, value if place.is_floating_point() else value.round())
 
 
 def holds(model: nn.Module, parameters: Parameters) -> bool:
