@@ -25,7 +25,8 @@ _TOOLCHAIN: Final = ("/sbin/ldconfig", "/usr/libexec/gcc", "/usr/include", "/usr
 
 def toolchain_paths() -> list[Path]:
     """Return the programs and headers beside the libraries. Inductor starts Python to try what it has built."""
-    paths = (*COMPILER_PATH.split(os.pathsep), *_TOOLCHAIN, sys.executable, sysconfig.get_path("include"))
+    python = (sys.executable, f"{sys.prefix}/pyvenv.cfg", sysconfig.get_path("include"))
+    paths = (*COMPILER_PATH.split(os.pathsep), *_TOOLCHAIN, *python)
     return [path for path in map(Path, paths) if path.exists()]
 
 
