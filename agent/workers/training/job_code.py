@@ -28,6 +28,7 @@ from agent.workers.bundles.bundle_module import BundleModule, forget_modules
 from agent.workers.bundles.torchvision_import import NO_OPERATORS, OPERATOR_CHECKS
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
+from agent.workers.training.site_permissions import PERMISSIONS
 
 NO_DOWNLOADS = (
     "sites download nothing: name the model's directory or hf:OWNER/NAME as base in the job file, and load it with"
@@ -122,6 +123,9 @@ class JobCode:
             if isinstance(error, KeyError) and not _is_key_of_source(fault.name, trace):
                 fault = replace(fault, name="")
             where = f" at {fault.file}:{fault.line}" if fault.file else ""
+            if missing := PERMISSIONS.find_missing(error):
+                why = f"{fault.kind}: {error}"
+                raise AttemptFailed(f"the job's code failed{where}: {missing}", why=why, summary=missing) from None
             raise AttemptFailed(
                 f"the job's code failed{where}",
                 why="; ".join([f"{fault.kind}: {error}", *getattr(error, "__notes__", ())]),
