@@ -53,3 +53,24 @@ def count_samples(data: Any) -> int | None:
     with suppress(TypeError):
         return len(data)
     return None
+
+
+def measure_samples(data: Any) -> int:
+    """As ``count_samples``, but only for forms whose length is sure to count samples; 0 for any other."""
+    data = data.dataset if isinstance(data, DataLoader) else data
+    if isinstance(data, ColumnTable):
+        return 0
+    if isinstance(data, tuple | Mapping) and not isinstance(data, Dataset):
+        return max(map(measure_samples, data.values() if isinstance(data, Mapping) else data), default=0)
+    if isinstance(data, list):  # two tensors are inputs and targets, or the contents of two files
+        return 0 if len(data) == len(("inputs", "targets")) and all(map(_count_rows, data)) else len(data)
+    return len(data) if is_dataset(data) else _count_rows(data)
+
+
+def _count_rows(array: object) -> int:
+    """Return the first dimension of a tensor, an array or a data frame; 0 for anything else."""
+    match getattr(array, "shape", None):
+        case (int(rows), *_):
+            return rows
+        case _:
+            return 0

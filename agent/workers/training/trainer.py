@@ -22,6 +22,7 @@ import torch
 from torch import nn
 from torch.nn.parameter import is_lazy
 
+from agent.drivers.datasets.data_format_detection import PATH
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.training_extensions import load_recipes
 from agent.foundation.errors import Malformed, UsageError
@@ -78,12 +79,12 @@ from agent.wire.data_minimum import NO_MINIMUM
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo
 from agent.wire.internal.collected_data import TaughtAlarm
 from agent.wire.mesh_calls import MetricCounts
-from agent.wire.training_work import Work
+from agent.wire.training_work import AMOUNT_MAX, Work
 from agent.workers.aggregation.parameter_files import Parameters, check_finite, mapped, read, write
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
 from agent.workers.data.persons import count_units, require_minimum
-from agent.workers.data.samples import count_samples
+from agent.workers.data.samples import count_samples, measure_samples
 from agent.workers.sandbox.freed_memory_wiping import overwritten
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.training import scaffold
@@ -197,6 +198,8 @@ class Trainer:
         self._use = DataUse()
         self._loaded: tuple[Any, Any] = (None, None)
         """What the job's code has made of the tables."""
+        self._samples_of_files = 0
+        """The samples that ``load`` has made of a table of paths; 0 for any other table, or if that is not known."""
         self._private = PRIVATE_STEPS()
         """With DP-SGD it has the samples, instead of ``_loaded``."""
 
@@ -377,6 +380,8 @@ class Trainer:
                 kept, held_out = map(count_samples, self._loaded)
                 made_up = table.count - self._tables[0].count
                 self._require_minimum([kept and max(0, kept - made_up), held_out])
+                if [*table] == [PATH] and self._data and _is_folder_of_samples(self._data):
+                    self._samples_of_files = measure_samples(trained)
         self._code, self._rounds = code, rounds
         model = self._initial_for_privacy() if job.privacy.epsilon else self._initial()[0]
         reply = self._describe_model(model)
@@ -660,7 +665,10 @@ class Trainer:
             raise AttemptFailed(
                 "training diverged", why=error.what, mend="lower learning_rate", summary=DIVERGED
             ) from None
-        return TrainReply(found.metrics, train_s, found.counts, outcome.spans, outcome.work)
+        work = outcome.work
+        if work is None and self._samples_of_files:  # the number of files would be a wrong weight
+            work = Work(min(self._samples_of_files, AMOUNT_MAX), "samples", 0, train_s)
+        return TrainReply(found.metrics, train_s, found.counts, outcome.spans, work)
 
     def _train_model(self, model: nn.Module, train: TrainRequest, corrected: scaffold.Correction | None) -> Outcome:
         assert self._tables is not None, "the caller checks it"

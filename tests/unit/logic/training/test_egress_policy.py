@@ -1,6 +1,7 @@
 """Which names of columns and which texts of errors may leave a site."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,8 @@ import pytest
 from agent.logic.training.egress_policy import GUARDED, PLAIN, EgressPolicy, full_text, withhold
 from agent.logic.training.export_verdict import Verdict
 from agent.logic.training.trainer_messages import AttemptFailed, LocalData
+from agent.wire.catalog_documents import NO_PRIVACY, Job
+from agent.wire.training_work import Work
 from agent.workers.data.local_data import read_local_data
 
 
@@ -72,3 +75,20 @@ def test_the_verdict_on_an_export_has_no_metric_under_secure_sums() -> None:
     verdict = Verdict("accuracy 0.5 instead of 0.875")
     assert GUARDED.told_verdict(verdict) == verdict
     assert "0." not in EgressPolicy(has_secure_sum=True).told_verdict(verdict).difference != ""
+
+
+@pytest.mark.parametrize(
+    ("keys", "has_floor", "is_told"),
+    [
+        ({}, False, True),
+        ({"update_bits": 8}, False, True),
+        ({}, True, False),
+        ({"privacy": replace(NO_PRIVACY, secure_sum=True)}, False, False),
+        ({"privacy": replace(NO_PRIVACY, epsilon=1.0)}, False, False),
+    ],
+)
+def test_work_leaves_only_where_nothing_protects_the_rows(keys, has_floor, is_told) -> None:
+    job, work = Job("a-00000001", "", "rows", (), 1, 1, 8, 0.1, 0, 1, 60.0, "", (), **keys), Work(8, "samples", 1, 1.0)
+    assert EgressPolicy.of(job, LocalData("rows.csv", has_floor=has_floor)).told_work(work) == (
+        work if is_told else None
+    )
