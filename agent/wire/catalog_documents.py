@@ -512,6 +512,8 @@ class Job(Body):
     """The job ends after so many passes over its shared dataset, or after ``rounds``; 0: only after ``rounds``."""
     extension: JobLength = omitted(NO_EXTENSION)
     """The totals that ``atoll job extend`` asks for (``agent.logic.federation.job_extension``); they are no terms."""
+    ties_once: bool = omitted(False)
+    """The first parameters have a tied weight once, and all later ones follow them. Older trainers refuse those."""
 
     @property
     def shared_name(self) -> str:

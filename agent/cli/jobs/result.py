@@ -36,6 +36,10 @@ DRAWN_MAX = 1e100
 """A site may report any number; the chart's axes are computed from their differences."""
 PARTS = {"final.safetensors": "final", "best.safetensors": "best", "model.onnx": "model"}
 OPEN = ("waiting", "running", "paused")
+NO_ROOM_TO_MERGE = (
+    "the site lacks the memory or disk space for it in float32; load the base, and"
+    f" {FINE_TUNED}/adapter with PeftModel.from_pretrained"
+)
 PERSONAL = (
     "each site has tensors of its own, which share leaves out, so no single model reaches the job's metrics;"
     " final.safetensors has the shared ones"
@@ -315,6 +319,8 @@ def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: JobDetails) -
         _write(WrittenFiles(done.folder), archive.name, client.download(f"/1/jobs/{answer.id}/result/folder"))
         unpack_folder(archive, target)
         done.files += sorted(path for path in target.rglob("*") if path.is_file())
+        if not (target / "config.json").exists():
+            done.left_out["merged model"] = NO_ROOM_TO_MERGE
     except _Unwritable:
         raise
     except OSError as error:

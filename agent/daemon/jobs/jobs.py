@@ -402,8 +402,10 @@ class AdminJobs:
             Refused: see ``agent.daemon.jobs.draft_checks``.
         """
         from agent.daemon.jobs.draft_checks import check_earlier_residency, check_recipe_is_understood  # noqa: PLC0415
+        from agent.daemon.jobs.tied_weights import digest_in_rounds, may_tie_once  # noqa: PLC0415
 
-        check_earlier_residency(self._site, spec, start_job)
+        base = spec.base and await asyncio.to_thread(digest_in_rounds, self._blobs, spec.base)
+        check_earlier_residency(self._site, replace(spec, base=base), start_job)
         check_recipe_is_understood(self._site, spec)
         nonce = os.urandom(8)
         mark = hashlib.sha256(nonce + repr(spec).encode()).hexdigest()[:8]
@@ -431,7 +433,7 @@ class AdminJobs:
                 )
             job = replace(job, trees=replace(job.trees, has_fine_bins=False))
         if job.code or job.base or job.start:
-            job = replace(job, origin=self._site.me, start_job=start_job)
+            job = replace(job, origin=self._site.me, start_job=start_job, ties_once=may_tie_once(self._site, job))
         return spec.dated(job, wall_s())
 
     def _with_older_trees(self, job: Job) -> list[SiteId]:

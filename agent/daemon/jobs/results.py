@@ -128,9 +128,11 @@ class AdminJobResults:
         return await self._exported(machine, result_of(machine.job, value.best, value.parameters), part)
 
     async def _parameters(self, machine: JobMachine, digest: Digest) -> Path:
-        """As ``_here``, with an error that says how to get parameters back."""
+        """As ``_here``, with each name of a tied weight, and with an error that says how to get parameters back."""
+        from agent.daemon.jobs.tied_weights import store_untied  # noqa: PLC0415 - loaded on first use
+
         try:
-            return await self._here(machine, digest)
+            path = await self._here(machine, digest)
         except Unreachable as error:
             raise Unreachable(
                 f"the parameters of {machine.job.id} cannot be fetched: {error.what}",
@@ -140,6 +142,10 @@ class AdminJobResults:
                     " recovered, use the files of an earlier atoll job result, or submit the job again"
                 ),
             ) from error
+        if not machine.job.ties_once or (whole := await store_untied(self._blobs, digest)) == digest:
+            return path
+        self._driver.feed(BlobStored(whole))
+        return self._blobs.path(whole)
 
     async def _has_base_folder(self, machine: JobMachine) -> bool:
         if machine.job.publish_as or not machine.job.base:

@@ -678,7 +678,7 @@ class Trainers:
                 return None
             free_bytes = await asyncio.to_thread(trainer.free_bytes)
             can_merge = self._room(trainer.limits).can_merge(trainer.loaded.size, free_bytes)
-            request = ExportRequest("folder.tar", as_folder=True, is_adapter_only=not can_merge)
+            request = ExportRequest("folder.tar", as_folder=True, is_unmerged=not can_merge)
             with opened(parameters) as descriptor:
                 await trainer.ask(request, [descriptor], expect=Written, timeout_s=EXPORT_S_MAX)
         return self._result(job, request.file, trainer.folder.name)

@@ -294,7 +294,7 @@ class ExportRequest(Struct):
     """
     fallback: AnswerForm = ""
     """One of ``FALLBACKS``."""
-    is_adapter_only: bool = omitted(False)
+    is_unmerged: bool = omitted(False)
     """With ``as_folder``: the site has no room for the merged model."""
 
 

@@ -105,6 +105,7 @@ from agent.workers.training.kept_model import KeptModel
 from agent.workers.training.load_check import check_load
 from agent.workers.training.local_rounds import Attempt, LocalRounds, Outcome
 from agent.workers.training.metrics_validation import compared, differing, results
+from agent.workers.training.model_size import size_of_model
 from agent.workers.training.moved_classes import move_classes
 from agent.workers.training.naming.preprocessing import Preprocessing
 from agent.workers.training.naming.row_tables import Sample, column_of, kept_rows, made_up_sample, real_sample
@@ -122,6 +123,7 @@ from agent.workers.training.state_dicts import (
     parameters_of,
     personal_of,
     set_parameters,
+    shared_state,
     trained_state,
     update_of,
     write_state,
@@ -439,7 +441,7 @@ class Trainer:
         kind = published_kind(model) if has_folder and not self._has_predict else ""
         if job.publish and (job.publish_as or kind):
             check_publishable(self._fine_tuned(model), job.publish_as or kind)
-        return LoadReply(has_folder, kind)
+        return LoadReply(has_folder, kind, size_of_model(model, self._share, ties_once=job.ties_once))
 
     def _try_input(self, model: nn.Module) -> None:
         """Fail before the first round if the export will have no input that the model takes."""
@@ -605,20 +607,23 @@ class Trainer:
         model.train()
 
     def _initialise(self, file: str, start: Sequence[int]) -> Written:
-        def first(model: nn.Module) -> Parameters:
+        def started(model: nn.Module) -> nn.Module:
             if start:
-                self._start_from(bytes(mapped(start[0])), model)
-            return parameters_of(model, label, self._share)
+                self._start_from(mapped(start[0]), model)
+            return model
 
         model, label = self._initial()
-        parameters, build = first(model), self._loaded_code().builder
+        started(model)
+        build = self._loaded_code().builder
         # The made-up cells would stay in the model, where its author expects real ones.
         if self._outline and build and takes_table(build):
-            check_same(parameters, first(self._build(None, is_other=True)))
-        check_finite(parameters)
-        return self._write(parameters, file)
+            parameters = parameters_of(model, label, self._share)
+            check_same(parameters, parameters_of(started(self._build(None, is_other=True)), label, self._share))
+        with self._place(file).open("wb") if self._is_first else nullcontext() as out:
+            write_state(shared_state(model, self._share, ties_once=self._prepared_job().ties_once), label, out)
+        return Written()
 
-    def _start_from(self, content: bytes, model: nn.Module) -> None:
+    def _start_from(self, content: memoryview, model: nn.Module) -> None:
         will_train = not self._prepared_job().evaluate_only
         classes = self._bundle.classes if self._bundle and will_train else ()
         start_from(content, model, self._share, {len(column.names) for column in classes})
@@ -826,6 +831,9 @@ class Trainer:
         job, file = self._prepared_job(), self._place(request.file)
         model = self._model(parameters, before=0)  # others may get it: without what stays here
         exporter = self._exporter(model, request.columns)
+        if request.is_unmerged:
+            self._fine_tuned(model).write_archive(file, is_unmerged=True)
+            return Written()
         if request.as_folder or job.publish_as:
             kind = "" if request.as_folder else job.publish_as
             return exporter.write_fine_tuned(self._fine_tuned(model), kind, file, request.fallback)
@@ -890,7 +898,7 @@ def _bundle(descriptor: int) -> CodeBundle:
 
 def _base(descriptor: int, *, is_folder: bool) -> BaseModel:
     try:
-        return BaseModel(mapped(descriptor), is_folder=is_folder)
+        return BaseModel(mapped(descriptor), is_folder=is_folder, descriptor=descriptor)
     except Malformed as error:
         what = "the job's base is not a safetensors file"
         raise AttemptFailed(what, why=str(error), summary=BASE_DIFFERS) from None

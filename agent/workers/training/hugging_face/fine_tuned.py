@@ -136,9 +136,7 @@ class FineTuned:
                 self.inner.config.id2label = dict(enumerate(labels))
                 self.inner.config.label2id = {name: at for at, name in enumerate(labels)}
             if with_adapter and self.model is not self.inner:
-                wrapper: Any = self.model
-                wrapper.save_pretrained(folder / "adapter")
-                (folder / "adapter" / "README.md").unlink(missing_ok=True)  # an empty form
+                self._save_adapter(folder)
             wanted = self._outputs(self.model.eval().float().cpu())
             merged = self.merge()
             merged.save_pretrained(folder)
@@ -151,10 +149,32 @@ class FineTuned:
             if not all(difference(*pair) <= self.error_max for pair in pairs):
                 raise ValueError("after loading it gives other outputs, as if the code had hooks")
 
-    def write_archive(self, file: Path) -> None:
-        """Write the folder, with the adapter in a subfolder, as a tar file; raises as ``save``."""
+    def _save_adapter(self, folder: Path) -> None:
+        wrapper: Any = self.model
+        wrapper.save_pretrained(folder / "adapter")
+        (folder / "adapter" / "README.md").unlink(missing_ok=True)  # an empty form
+
+    def _save_unmerged(self, folder: Path) -> None:
+        """Write what takes no more memory than training: the adapter, or else the model in its own types."""
+        with explained(NOT_MERGED):
+            if self.model is not self.inner:
+                self._save_adapter(folder)
+                return
+            if obstacle := self.find_merge_obstacle():
+                raise ValueError(obstacle)
+            self.inner.save_pretrained(folder)
+            self._save_rest(folder)
+
+    def write_archive(self, file: Path, *, is_unmerged: bool = False) -> None:
+        """Write the folder, with the adapter in a subfolder, as a tar file; raises as ``save``.
+
+        ``is_unmerged``: there is no room for the merged model in float32.
+        """
         with tempfile.TemporaryDirectory(dir=file.parent) as made, tarfile.open(file, "w") as out:
-            self.save(Path(made), with_adapter=True)
+            if is_unmerged:
+                self._save_unmerged(Path(made))
+            else:
+                self.save(Path(made), with_adapter=True)
             for path in sorted(member for member in Path(made).rglob("*") if member.is_file()):
                 entry = tarfile.TarInfo(path.relative_to(made).as_posix())  # without time and owner
                 entry.size = path.stat().st_size
