@@ -1,0 +1,189 @@
+"""Four unequal sites pretrain a small GPT, and its loss is compared with plain DiLoCo and with pooled data."""
+
+import argparse
+import json
+import multiprocessing
+import shutil
+import sys
+import threading
+import time
+import tomllib
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+sys.path.insert(1, str(HERE.parent))
+
+try:
+    import corpus
+    import plain
+    import psutil
+    import torch
+    from local_fleet import Failed, Fleet, say, step, until
+    from safetensors.torch import save_file
+    from transformers import AutoConfig, AutoModelForCausalLM
+
+    from agent.client import Client
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: install Atoll with the extras train and language; see README.md")
+
+FIRST_SITES, SLOW_SITE, LATE_SITE = ("oslo", "rome", "graz"), "graz", "lyon"
+JOINS_AFTER_ROUND, KILLED_AFTER_ROUND = 3, 15
+DIFFERENCE_MAX = 0.02
+SHORT_ROWS = 2400
+HALT_S, HALTS_BETWEEN_SEARCHES = 0.05, 20
+
+
+class Story:
+    def __init__(self, fleet, folder):
+        self.fleet, self.folder = fleet, folder
+        self.settings = (HERE / "site.toml").read_text()
+        self.job_id = self.watcher = None
+        self.rounds_shown = 0
+
+    def submit(self):
+        step(f"Three sites start. The trainer of {SLOW_SITE} will be halted for half of the time")
+        first, *_ = [self.fleet.add(name, self.settings, tier="core") for name in FIRST_SITES]
+        step("The corpus is shared, and the job is submitted")
+        first.atoll("dataset", "push", self.folder / "corpus", "--name", "corpus")
+        say(f"{first.name}$ atoll job submit job.toml")
+        self.job_id = first.json("job", "submit", self.folder / "job.toml")["id"]
+        self.watcher = Client(first.config, quiet=True)
+
+    def join_late(self):
+        self.follow("has its first rounds", lambda job: len(job["rounds_done"]) >= JOINS_AFTER_ROUND)
+        step("A fourth site joins")
+        self.fleet.add(LATE_SITE, self.settings, tier="core")
+        self.follow(f"counts an update of {LATE_SITE}", lambda job: LATE_SITE in samples_by_site(job))
+
+    def kill_aggregator(self, after_round):
+        job = self.follow("is under way", lambda job: len(job["rounds_done"]) >= after_round)
+        aggregator = self.fleet.site(job["aggregator"])
+        step(f"The aggregator {aggregator.name} is killed, and starts again when another site has taken over")
+        self.watcher = Client(self.fleet.site(LATE_SITE).config, quiet=True)
+        aggregator.kill()
+        self.follow("has a new aggregator", lambda later: later["rounds_done"][-1]["epoch"] > job["epoch"])
+        aggregator.start()
+
+    def finish(self):
+        job = self.follow("ends", lambda job: job["state"] == "finished")
+        self.fleet.site(LATE_SITE).atoll("job", "result", self.job_id, "--out", self.folder / "result")
+        say("samples: " + ", ".join(f"{name} {count:,}" for name, count in samples_by_site(job).items()))
+        return job
+
+    def follow(self, what, is_reached):
+        """Print the job's rounds until it has reached something, and return its state."""
+
+        def look():
+            job = self.watcher.run(f"job show {self.job_id}")
+            for done in job["rounds_done"][self.rounds_shown :]:
+                counted = ", ".join(f"{update['name']} {update['samples']}" for update in done["counted"])
+                say(f"round {done['round']:2}  aggregator {done['aggregator']}  samples: {counted}")
+                self.rounds_shown += 1
+            if is_reached(job):
+                return job
+            if job["state"] in ("failed", "finished"):
+                raise Failed(f"the job has {job['state']} before it {what}: {job['reason']}")
+            return None
+
+        return until(f"the job {what}", look)
+
+
+def samples_by_site(job):
+    counts = Counter()
+    for done in job["rounds_done"]:
+        for update in done["counted"]:
+            counts[update["name"]] += update["samples"]
+    return counts
+
+
+@contextmanager
+def slowed_down(site):
+    """Halt the site's trainer for half of the time, as if it had a slower processor."""
+    is_over = threading.Event()
+
+    def halt_by_turns():
+        while not is_over.is_set():
+            trainers = [process for process in psutil.process_iter(["cwd"]) if is_trainer(process.info["cwd"])]
+            for act in [psutil.Process.suspend, psutil.Process.resume] * HALTS_BETWEEN_SEARCHES:
+                for trainer in trainers:
+                    with suppress(psutil.Error):
+                        act(trainer)
+                time.sleep(HALT_S)
+
+    def is_trainer(folder):
+        return folder and Path(folder).is_relative_to(site.state / "jobs")
+
+    thread = threading.Thread(target=halt_by_turns)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+
+
+def prepare(folder, rows_max):
+    """Write the job's files, and return its keys and the tokens that it trains on."""
+    step("Python's own documentation becomes a tokenizer and rows of tokens")
+    shutil.copytree(HERE / "model", folder / "model")
+    job = tomllib.loads(shutil.copyfile(HERE / "job.toml", folder / "job.toml").read_text())
+    config = AutoConfig.from_pretrained(folder / "model")
+    corpus.write(folder / "corpus", folder / "model", config, rows_max)
+    torch.manual_seed(job["seed"])
+    model = AutoModelForCausalLM.from_config(config)
+    save_file(model.state_dict(), folder / job["start"])
+    rows = len(plain.read_rows(folder, "train"))
+    say(f"{rows:,} rows of {config.max_position_embeddings} tokens, for a model of {model.num_parameters():,} weights")
+    return job, job["epochs"] * rows
+
+
+def compare(folder, job, rounds):
+    """Print the three losses, and return by how much Atoll's is above that of plain DiLoCo."""
+    step(f"Plain PyTorch trains on the same tokens: with DiLoCo in {rounds} rounds as well, and on pooled data")
+    with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
+        references = pool.submit(plain.diloco, folder, job, rounds), pool.submit(plain.pooled, folder, job)
+        diloco, pooled = (reference.result() for reference in references)
+    atoll = plain.held_out_loss(folder, plain.read_model(folder, folder / "result/final.safetensors"))
+    say("held-out loss")
+    for name, loss in {"Atoll": atoll, "plain DiLoCo": diloco, "pooled data": pooled}.items():
+        say(f"{name:13} {loss:.4f}  {loss / diloco - 1:+.1%}")
+    return atoll / diloco - 1
+
+
+def keep_logs(fleet, job, target):
+    shutil.copytree(fleet.folder / "job/corpus", target / "corpus")
+    (target / "job.json").write_text(json.dumps(job, indent=2))
+    for name, site in fleet.sites.items():
+        shutil.copyfile(site.state / "jobs" / job["id"] / "work.log", target / f"{name}.log")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--short", action="store_true", help="too few tokens to judge the losses")
+    parser.add_argument("--logs", type=Path, help="a new directory for the corpus, the rounds and the sites' logs")
+    args = parser.parse_args()
+    with Fleet() as fleet:
+        folder = fleet.folder / "job"
+        job, samples = prepare(folder, SHORT_ROWS if args.short else None)
+        story = Story(fleet, folder)
+        with slowed_down(fleet.site(SLOW_SITE)):
+            story.submit()
+            story.join_late()
+            story.kill_aggregator(0 if args.short else KILLED_AFTER_ROUND)
+            finished = story.finish()
+        if (counted := samples_by_site(finished).total()) != samples:
+            raise Failed(f"the job has trained on {counted} samples instead of {samples}")
+        for site in fleet.sites.values():
+            site.stop()
+        if args.logs:
+            keep_logs(fleet, finished, args.logs)
+        difference = compare(folder, job, len(finished["rounds_done"]))
+        if abs(difference) > DIFFERENCE_MAX and not args.short:
+            raise Failed(f"Atoll's loss is not within {DIFFERENCE_MAX:.0%} of plain DiLoCo's")
+
+
+if __name__ == "__main__":
+    main()

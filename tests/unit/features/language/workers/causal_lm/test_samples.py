@@ -1,0 +1,114 @@
+"""Rows become samples with the tokens that transformers gives, and mistakes in them get clear errors."""
+
+import json
+
+import numpy as np
+import pytest
+import torch
+from transformers import AutoTokenizer
+
+from agent.features.language.cli.causal_lm_recipe import USUAL_COLUMNS
+from agent.features.language.workers.causal_lm import samples
+from agent.features.language.workers.causal_lm.samples import IGNORED, SampleReader
+from tests.unit.workers.tiny_generators import SIZES, add_tokenizer
+
+TURN = "<{{ turn.role }}>{{ turn.content }}</s>"
+PROMPT = "{% if add_generation_prompt %}<assistant>{% endif %}"
+PLAIN = "{% for turn in messages %}" + TURN + "{% endfor %}" + PROMPT
+MARKED = (
+    "{% for turn in messages %}<{{ turn.role }}>{% if turn.role == 'assistant' %}"
+    "{% generation %}{{ turn.content }}</s>{% endgeneration %}{% else %}{{ turn.content }}</s>{% endif %}{% endfor %}"
+)
+FORGETFUL = PLAIN.replace("turn.content", "turn.content if loop.last else turn.content.split('|')[-1]")
+CHAT = [
+    {"role": role, "content": text}
+    for role, text in [
+        ("system", "Be brief."),
+        ("user", "2+2?"),
+        ("assistant", "hm|4"),
+        ("user", "3+3?"),
+        ("assistant", "6"),
+    ]
+]
+
+
+@pytest.fixture
+def tokenizer(tmp_path):
+    add_tokenizer(tmp_path)
+    found = AutoTokenizer.from_pretrained(tmp_path)
+    found.chat_template = PLAIN
+    return found
+
+
+def read(tokenizer, table, sequence=200):
+    return SampleReader(tokenizer, USUAL_COLUMNS, SIZES["vocab_size"], sequence, 9).read(table)
+
+
+def learned(tokenizer, found):
+    return [tokenizer.decode(sample.targets[sample.targets != IGNORED]) for sample in found]
+
+
+def test_each_token_of_a_long_text_is_a_target_once(tokenizer):
+    found = read(tokenizer, {"text": ["A rather long text.", "", None, "Hi"]}, sequence=5)
+    assert "".join(learned(tokenizer, found)) == "A rather long text.</s>Hi</s>"
+    assert max(map(len, found)) == 5
+
+
+@pytest.mark.parametrize("form", [list, json.dumps], ids=["shared", "private"])
+def test_only_answers_are_learned_as_transformers_marks_them(tokenizer, form):
+    wanted = tokenizer.apply_chat_template(CHAT, chat_template=MARKED, return_assistant_tokens_mask=True)
+    for tokenizer.chat_template in (PLAIN, MARKED):
+        (sample,) = read(tokenizer, {"messages": [form(CHAT), form(CHAT[:2])]})
+        assert (sample.tokens.tolist(), sample.is_learned.tolist()) == (wanted["input_ids"], wanted["assistant_masks"])
+        assert learned(tokenizer, [sample]) == ["hm|4</s>6</s>"]
+
+
+def test_an_answer_that_the_template_shortens_later_is_learned_in_full(tokenizer):
+    tokenizer.chat_template = FORGETFUL
+    first, second = found = read(tokenizer, {"messages": [CHAT]})
+    assert learned(tokenizer, found) == ["hm|4</s>", "6</s>"]
+    assert first.tokens.tolist() == tokenizer.apply_chat_template(CHAT[:3])["input_ids"]
+    assert second.tokens.tolist() == tokenizer.apply_chat_template(CHAT)["input_ids"]
+
+
+def test_a_long_chat_is_cut_off_with_a_warning(tokenizer, capsys):
+    assert learned(tokenizer, read(tokenizer, {"messages": [CHAT]}, sequence=50)) == ["hm|4</s>"]
+    assert "cut off after 50 tokens" in capsys.readouterr().err
+
+
+def test_a_sites_own_files_hold_texts_or_tokens(tokenizer, tmp_path):
+    np.save(tmp_path / "stream.npy", np.arange(12, dtype=np.uint16))
+    np.save(tmp_path / "rows.npy", np.array([[7, 8, 9]]))
+    (tmp_path / "note.txt").write_text("Hi")
+    found = read(tokenizer, {"path": [tmp_path / name for name in ("stream.npy", "rows.npy", "note.txt")]}, 8)
+    assert [sample.targets.tolist() for sample in found[:3]] == [[*range(1, 9)], [9, 10, 11], [8, 9]]
+    assert learned(tokenizer, found[3:]) == ["Hi</s>"]
+
+
+@pytest.mark.parametrize(
+    ("table", "error", "told"),
+    [
+        ({"body": ["a"]}, samples.NoSuchColumn, "and have body; name yours as text_column"),
+        ({"text": ["a"], "messages": [CHAT]}, samples.NoSuchColumn, "exactly one"),
+        ({"text": torch.ones(2)}, samples.CellOfWrongForm, "holds numbers"),
+        ({"messages": [[{"from": "human"}]]}, samples.CellOfWrongForm, '"role": "user"'),
+        ({"input_ids": [[1, 2.5]]}, samples.CellOfWrongForm, "whole numbers"),
+        ({"path": ["shard.bin"]}, samples.CellOfWrongForm, "atoll dataset push"),
+        ({"input_ids": ["[1, 288]"]}, samples.TokenBeyondVocabulary, "token 288.*has 288"),
+        ({"tokens": torch.tensor([[1, -100]])}, samples.TokenBeyondVocabulary, "token -100"),
+        ({"tokens": torch.ones(1, 10, dtype=torch.int64)}, samples.SequenceTooLong, "10 tokens.*8 positions"),
+    ],
+)
+def test_data_that_do_not_fit_are_refused(tokenizer, table, error, told):
+    with pytest.raises(error, match=told):
+        read(tokenizer, table)
+
+
+@pytest.mark.parametrize(
+    ("template", "error"),
+    [(None, samples.NoChatTemplate), (PLAIN.replace("<assistant>", "?"), samples.AnswersNotFound)],
+)
+def test_chats_need_a_template_that_shows_the_answers(tokenizer, template, error):
+    tokenizer.chat_template = template
+    with pytest.raises(error, match="chat_template"):
+        read(tokenizer, {"messages": [CHAT]})
