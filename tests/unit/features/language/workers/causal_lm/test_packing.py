@@ -26,6 +26,6 @@ def test_packed_samples_have_the_loss_of_single_ones(kind, sequence, tokens_max)
         assert part.inputs.numel() <= tokens_max or len(part.inputs) == 1
         logits = model(part.inputs, position_ids=part.positions, use_cache=False).logits
         found += torch.nn.functional.cross_entropy(logits.flatten(0, 1), part.targets.flatten(), reduction="sum")
-    assert found == pytest.approx(wanted, rel=1e-5)
+    assert float(found) == pytest.approx(float(wanted), rel=1e-5)
     assert sum(part.tokens for part in parts) == sum(len(row) - 1 for row in rows)
     assert (sum(len(part.inputs) for part in parts) < len(rows)) == bool(sequence)
