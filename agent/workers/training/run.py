@@ -100,3 +100,15 @@ class Run:
         if self._round is None:
             raise RuntimeError("this part of run belongs to a round, and only train can use it")
         return self._round
+
+
+class SingleProcessRun(Run):
+    """For the checks of an exported file, which each process makes alone, with the whole model."""
+
+    def __init__(self, device: torch.device) -> None:
+        """``device``: where the model is."""
+        super().__init__(Rank(), device)
+
+    def parallelize(self, model: nn.Module, **_options: bool) -> nn.Module:
+        """Only move the model to the device."""
+        return model.to(self.device)

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -113,6 +114,7 @@ from agent.workers.training.naming.synthetic_data import check_same, image_size,
 from agent.workers.training.private_steps import PrivateSteps
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.optional import RecipeTrainer, RecipeTraining
+from agent.workers.training.run import Run, SingleProcessRun
 from agent.workers.training.seeding import seed_everything, seed_secretly
 from agent.workers.training.shared_samples import SharedData
 from agent.workers.training.start_parameters import start_from
@@ -716,21 +718,21 @@ class Trainer:
         if personal.tensors and self._is_first:
             self._personal.keep(train.round, personal)
 
-    def _evaluate(self, model: nn.Module, round_: int = 0) -> EvaluateReply:
+    def _evaluate(self, model: nn.Module, round_: int = 0, run: Run | None = None) -> EvaluateReply:
         """Evaluate the model on the hold-out, with the code's function or the default one; round 0: at the end."""
         code, kept = self._loaded_code(), self._local_rounds().kept
         if self._tables is None:
             raise UsageError("this trainer was given no data")
         if kept is not None and model is kept.model:
             with kept.borrowed():
-                return self._compute_metrics(model.eval(), round_)
+                return self._compute_metrics(model.eval(), round_, run)
         device = self._device(None if self._has_predict or code.takes_run else code.function("evaluate"))
-        return self._compute_metrics(model.eval().to(device), round_)
+        return self._compute_metrics(model.eval().to(device), round_, run)
 
-    def _compute_metrics(self, model: nn.Module, round_: int) -> EvaluateReply:
+    def _compute_metrics(self, model: nn.Module, round_: int, run: Run | None) -> EvaluateReply:
         code, (_, held_out) = self._loaded_code(), self._loaded
         own, batch = code.function("evaluate"), self._prepared_job().batch
-        more = {RUN: self._local_rounds().run} if own and code.takes_run and asks_for(own, RUN) else {}
+        more = {RUN: run or self._local_rounds().run} if own and code.takes_run and asks_for(own, RUN) else {}
         self._seed("evaluate", round_)
         with code.reported(), torch.no_grad():
             if self._prepared_job().privacy.is_dp_sgd:
@@ -764,18 +766,19 @@ class Trainer:
 
     def _check(self, parameters: Parameters, exported: int) -> CheckReply:
         """Evaluate the exported file; unless it gives the outputs of this site's model, compare their metrics."""
+        evaluate_alone = partial(self._evaluate, run=SingleProcessRun(self._local_rounds().run.device))
         if kind := self._prepared_job().publish_as:
-            return check_published(self._fine_tuned(self._model(parameters)), kind, exported, self._evaluate)
+            return check_published(self._fine_tuned(self._model(parameters)), kind, exported, evaluate_alone)
         check = ExportCheck(bytes(mapped(exported)), model := self._model(parameters))
         with check.answering():
-            of_file = self._evaluate(model)
+            of_file = evaluate_alone(model)
         if not check.has_answered:
             with self._loaded_code().reported():
                 check.compare(self._exporter(model).example(rows=CHECKED_ROWS))
         if check.is_equal or not check.has_answered:
             return CheckReply(check.is_equal)
         del check, model
-        return compared(*map(all_metrics, (self._evaluate(self._model(parameters)), of_file)))
+        return compared(*map(all_metrics, (evaluate_alone(self._model(parameters)), of_file)))
 
     def _serve(self, exported: int, file: str) -> Written:
         """Answer rows as a serving site would.

@@ -47,6 +47,8 @@ class TransformersCausalLm(CausalLmRecipe):
             settings["chat_template"] = read_text(job_file.parent / template, BUNDLE_BYTES_MAX)
         package = files("agent.features.language") / "workers" / PACKAGE
         modules = sorted(module.name for module in package.iterdir() if module.name.endswith(".py"))
+        if not settings["lora_rank"]:
+            modules.remove("lora.py")  # it imports peft, which the job does not bring
         sources = (
             *(SourceFile(f"{PACKAGE}/{name}", (package / name).read_bytes()) for name in modules),
             SourceFile("main.py", MAIN.encode()),

@@ -90,24 +90,12 @@ class Recipe:
         self._takes_positions = "position_ids" in inspect.signature(model.forward).parameters
         if settings["gradient_checkpointing"]:
             model.gradient_checkpointing_enable({"use_reentrant": False})
-        return self._with_lora(model) if settings["lora_rank"] else model
+        if settings["lora_rank"]:
+            from .lora import with_lora  # noqa: PLC0415 - only such a job brings it
 
-    def _with_lora(self, model: Any) -> nn.Module:
-        from peft import LoraConfig, get_peft_model  # noqa: PLC0415 - only such a job brings it
-
-        settings = self._settings
-        adapter = LoraConfig(
-            task_type="CAUSAL_LM",
-            r=settings["lora_rank"],
-            lora_alpha=settings["lora_alpha"] or 2 * settings["lora_rank"],
-            lora_dropout=settings["lora_dropout"],
-            target_modules=list(settings["lora_targets"]) or "all-linear",
-        )
-        wrapped = get_peft_model(model, adapter)
-        for target in settings["lora_targets"]:  # peft is content if any of them matches
-            if not any(f".{name}".endswith(f".{target}") for name in wrapped.targeted_module_names):
-                raise ValueError(f"lora_targets has {target!r}, which is no layer of the model; correct it")
-        return wrapped
+            model = with_lora(model, settings)
+        built: nn.Module = model
+        return built
 
     def load(self, table: Any) -> Data:
         """Return the samples of a table."""
