@@ -89,7 +89,7 @@ class Recipe:
                 raise ValueError(f"the base lacks {missing[0]}, which would stay random; name a causal language model")
         self._takes_positions = "position_ids" in inspect.signature(model.forward).parameters
         if settings["gradient_checkpointing"]:
-            model.gradient_checkpointing_enable({"use_reentrant": False})
+            model.activation_checkpointing_enable()
         if settings["lora_rank"]:
             from .lora import with_lora  # noqa: PLC0415 - only such a job brings it
 

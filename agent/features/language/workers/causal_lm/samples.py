@@ -92,7 +92,7 @@ class SampleReader:
 
     def read(self, table: Any) -> list[Sample]:
         """Return the samples in the order of the rows. A long text gives several, and an empty row none."""
-        if FILES in table and not any(name in table for name in self._columns):
+        if [*table] == [FILES]:
             return [sample for file in table[FILES] for sample in self._read_file(Path(file))]
         name, kind = self._find_column(table)
         read = {"text": self._read_texts, "tokens": self._read_tokens, "messages": self._read_chats}[kind]
