@@ -521,6 +521,11 @@ class Job(Body):
         return self.dataset.removeprefix(SHARED_PREFIX) if self.dataset.startswith(SHARED_PREFIX) else ""
 
     @property
+    def leases_samples(self) -> bool:
+        """Whether its sites train on samples of a shared dataset, which the aggregator leases to them."""
+        return bool(self.shared_data) and not self.evaluate_only
+
+    @property
     def is_split(self) -> bool:
         """Whether it has a shared dataset or a length of rounds, which older sites would ignore (``SplitJob``)."""
         return bool(self.shared_name or self.shared_data or self.round_steps or self.round_seconds or self.passes)

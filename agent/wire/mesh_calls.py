@@ -88,7 +88,7 @@ from agent.wire.statistics_messages import (
     StatisticsOffer,
     StatisticsOfferRequest,
 )
-from agent.wire.training_work import Spans, Work
+from agent.wire.training_work import Lease, Spans, Work
 from agent.wire.trust_heads import TrustHeads
 from agent.wire.usage_records import KeepUsage, UsageKept
 from agent.wire.witness_record_messages import StoreWitnessRecord, WitnessRecordStored
@@ -337,6 +337,8 @@ class ReadReply(Struct):
 Parts = Annotated[tuple[BlobDigest, ...], AtMost(RANGES_MAX)]
 PEERS_MAX = 10
 """With the aggregator and the committee, as many sources as one fetch takes."""
+LEASES_TOLD_MAX = 3
+"""Those of a site's update, of its trainer, and for its next round."""
 
 
 class UpdateParts(Struct):
@@ -376,6 +378,8 @@ class Notice(Struct):
     """
     count_for: Counter = omitted(0)
     """No invitation either: the aggregator of a standing job asks for the rows that would be new in this cycle."""
+    lease: Lease | None = omitted(None)
+    """The receiver's samples of the job's shared dataset; None if it has none yet."""
 
 
 class NoticeReply(Struct):
@@ -418,6 +422,8 @@ class NoticeReply(Struct):
     """The data set's privacy budget does not cover that cycle."""
     is_downloading: bool = omitted(False)
     """The files that the site is to train from, or to evaluate, are arriving there."""
+    leases: Annotated[tuple[Lease, ...], AtMost(LEASES_TOLD_MAX)] = omitted(())
+    """The samples that the site uses, which an earlier aggregator may have leased to it."""
 
 
 class Volunteer(Struct):

@@ -3,6 +3,7 @@
 from typing import Annotated, Final, Literal
 
 from agent.foundation.frozen_struct import Struct
+from agent.wire.catalog_documents import OptionalDigest
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost, Range
 
@@ -10,6 +11,8 @@ SPANS_MAX: Final = 1024
 """Spans of one site in one round. Each may be a shard that the site has to fetch."""
 AMOUNT_MAX: Final = 2**40
 """A thousand times the tokens that eight of today's GPUs train a small model on in an hour."""
+SECONDS_MIN: Final = 1e-6
+"""No clock measures a shorter training."""
 
 WorkUnit = Literal["samples", "tokens"]
 
@@ -36,6 +39,20 @@ class Span(Struct, order=True):
 Spans = Annotated[tuple[Span, ...], AtMost(SPANS_MAX)]
 
 
+class Lease(Struct):
+    """The samples that one site may train on in one round."""
+
+    round: Counter
+    spans: Spans
+    """In the order of their use. A timed round uses only some of them."""
+    ahead: Annotated[tuple[Counter, ...], AtMost(SPANS_MAX)] = ()
+    """The shards that the site's next lease will probably have."""
+    late_s: Annotated[float, Range(0.0, 1e12)] = 0.0
+    """Time since the round's first sites got their leases."""
+    void: OptionalDigest = b""
+    """An update of the site for this round that cannot count, because another site has some of its samples."""
+
+
 class Work(Struct):
     """The training behind one update, or so far in a round."""
 
@@ -55,6 +72,8 @@ class WorkTotals(Struct):
     """The job's global step. Each round adds the steps of the site that has made most."""
     samples: Counter = 0
     tokens: Counter = 0
+    passes: Annotated[float, Range(0.0, 2**62)] = 0.0
+    """Counted samples of the job's shared dataset, in epochs."""
 
 
 NO_WORK: Final = WorkTotals()
@@ -63,6 +82,11 @@ NO_WORK: Final = WorkTotals()
 def count_samples(spans: tuple[Span, ...]) -> int:
     """Return the number of samples in the spans."""
     return sum(span.count for span in spans)
+
+
+def samples_per_second(spans: tuple[Span, ...], work: Work | None) -> float:
+    """Return the speed at which a site has trained on the spans; 0 if it is not known."""
+    return count_samples(spans) / work.seconds if work is not None and work.seconds > SECONDS_MIN else 0.0
 
 
 def first_samples(spans: tuple[Span, ...], count: int) -> tuple[Span, ...]:

@@ -3,11 +3,11 @@
 from pathlib import Path
 from typing import Annotated, Literal
 
-from agent.config.field_validators import absolute_path
-from agent.config.sections.strictness import is_lower, is_turned_off
+from agent.config.field_validators import IS_NAME_OR_STAR, absolute_path
+from agent.config.sections.strictness import allows_fewer, allows_less_code, is_lower, is_turned_off
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, section, setting
-from agent.foundation.toml_reading import Between, LengthLimit
+from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.logic.bundles.process_limits import PROCESSES_MAX, RANKS_MAX
 
 MEMORY_MIB_LEAST = 4000
@@ -94,11 +94,24 @@ class LauncherSection(Struct):
     the network, as NCCL needs, but only on datasets with `code = "approved"`."""
 
 
+class SharedSection(Struct):
+    """Which jobs may train here on a dataset of `atoll dataset push`. They never read this site's own datasets."""
+
+    code: Literal["none", "approved", "signers"] = setting("approved", DELEGATED, stricter=allows_less_code)
+    """Which code may run: `none` allows the shipped recipes only, `approved` also code whose digest the operator has
+    approved at this site, `signers` the code of every job that may be submitted."""
+
+    jobs: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_NAME_OR_STAR)] = setting(
+        ("*",), DELEGATED, stricter=allows_fewer
+    )
+    """Names of the jobs that may train here. `["*"]` allows every job, and `[]` keeps this site out of all."""
+
+
 class TrainingSection(Struct):
     """Federated learning at this site."""
 
     enabled: bool = setting(True, ANY_ADMIN, is_live=True, stricter=is_turned_off)
-    """Take part in training jobs whose dataset is configured below. The hardware profile may still forbid it."""
+    """Take part in training jobs whose dataset is configured below, or shared. The hardware profile may forbid it."""
 
     threads: Annotated[int, Between(0, 512)] = setting(0, ANY_ADMIN)
     """Threads of one trainer. 0: as the hardware profile says."""
@@ -126,4 +139,5 @@ class TrainingSection(Struct):
     site sends an alert, and `atoll status` tells you on how many rows the code fails."""
 
     code: CodeSection = section(CodeSection)
+    shared: SharedSection = section(SharedSection)
     launcher: LauncherSection = section(LauncherSection)

@@ -41,6 +41,8 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
     found = SiteCapabilities(
         datasets={name: part.jobs for name, part in settings.datasets.items()},
         dataset_code={name: part.code for name, part in settings.datasets.items()},
+        shared_jobs=settings.training.shared.jobs,
+        shared_code=settings.training.shared.code,
         code_of_models=settings.serving.code.allowed,
         reviewers=settings.review.reviewers_by_key,
         reviews_needed=settings.review.needed,

@@ -232,6 +232,8 @@ class EffectRunner:
                 self._run(self._train(effect))
             case job.PrefetchShards(the_job, shards):
                 self._trainers.shard_folders.prefetch(the_job, shards)
+            case job.ReadShardSizes(the_job):
+                self._run(self._read_shard_sizes(the_job))
             case job.CarryRemainder(the_job, round_):
                 self._trainers.gate.carry_rounding_error(the_job, round_)
             case job.Evaluate():
@@ -546,6 +548,17 @@ class EffectRunner:
                 event = job.RowsCounted(cycle, rows, reason, text=self._new_rows.fault(the_job)[1])
         except (AtollError, OSError) as error:
             event = job.RowsCounted(cycle, 0, summary_of(error))
+        self._feed(JobEventReceived(the_job.id, event))
+
+    async def _read_shard_sizes(self, the_job: Job) -> None:
+        source = self._trainers.shard_folders.source
+        assert source is not None, "set when the site starts"
+        try:
+            index = await source.index(Digest(the_job.shared_data))
+            event = job.ShardSizesRead(tuple(shard.samples * (shard.role == "train") for shard in index.shards))
+        except (AtollError, OSError) as error:
+            _job_log.warning("job %s: the index of its dataset cannot be read: %s", the_job.id, error)
+            event = job.ShardSizesRead(reason=summary_of(error))
         self._feed(JobEventReceived(the_job.id, event))
 
     async def _read_rows(self, the_job: Job, cycle: int) -> int:

@@ -28,7 +28,7 @@ from agent.logic.catalog.rollout import FAILED_COUNTS_KEY, OBSERVATION_KEY, Roll
 from agent.logic.catalog.rollout_checks import NO_COUNTS, RequestCounts
 from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.logic.federation.job_state_machine import Restored
-from agent.logic.federation.rounds.participant import COUNTS_KEY, DATA_KEY, Update
+from agent.logic.federation.rounds.participant import COUNTS_KEY, DATA_KEY, WORK_KEY, Update, UpdateWork
 from agent.logic.federation.standby import RECOVERY_KEY, RecoveryState
 from agent.logic.federation.state import tombstone
 from agent.logic.federation.state.history import read_back
@@ -187,6 +187,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows["rounds"] = await read_rows(store, "SELECT job, round, contributions FROM rounds")
     rows["counts"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{COUNTS_KEY}%")
     rows["reports"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{DATA_KEY}%")
+    rows["work"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{WORK_KEY}%")
     rows["sums"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{SUM_KEY}%")
     rows["recovery"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{RECOVERY_KEY}%")
     rows["terms"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{TERMS_KEY}%")
@@ -269,6 +270,7 @@ def _jobs(rows: dict[str, list[Row]], blobs: BlobStore, held: frozenset[Digest])
     updates = {row["job"]: row for row in rows["updates"] if row["state"] == "open"}
     counts = {row["key"].removeprefix(COUNTS_KEY): row["value"] for row in rows["counts"]}
     reports = {row["key"].removeprefix(DATA_KEY): row["value"] for row in rows["reports"]}
+    work = {row["key"].removeprefix(WORK_KEY): row["value"] for row in rows["work"]}
     sums = {row["key"].removeprefix(SUM_KEY): row["value"] for row in rows["sums"]}
     recovery = dict(_decoded(rows["recovery"], _recovery))
     firsts = {job.id: job for job in _decoded(rows["terms"], lambda row: unpack(Job, row["value"]))}
@@ -281,11 +283,11 @@ def _jobs(rows: dict[str, list[Row]], blobs: BlobStore, held: frozenset[Digest])
         value = _decoded([values[name]] if name in values else [], _value)
         last = value[0] if value else None
         counted = read_back(rounds.get(name, {}), last, partial(_read_contributions, name, blobs))
-        register = registers.get(name)
+        register, update = registers.get(name), updates.get(name)
         found[JobId(name)] = Restored(
             last,
             {key: register[key] for key in register if key != "row_hash"} if register else None,
-            _update(updates[name], blobs, counts.get(name), reports.get(name)) if name in updates else None,
+            None if update is None else _update(update, blobs, counts.get(name), reports.get(name), work.get(name)),
             counted,
             sums=next(iter(_decoded([sums[name]] if name in sums else [], _sums)), None),
             first=firsts.get(JobId(name)),
@@ -320,9 +322,10 @@ def _read_contributions(job: str, blobs: BlobStore, digest: Digest) -> Contribut
         return None
 
 
-def _update(row: Row, blobs: BlobStore, packed: bytes | None, report: bytes | None) -> Update:
+def _update(row: Row, blobs: BlobStore, packed: bytes | None, report: bytes | None, work: bytes | None) -> Update:
     metrics = tuple((str(name), float(value)) for name, value in json.loads(row["metrics"]))
     counts = _decoded([packed] if packed else [], partial(unpack, MetricCounts))
+    trained_on = next(iter(_decoded([work] if work else [], partial(unpack, UpdateWork))), UpdateWork())
     digest = Digest(row["digest"])
     parts = _parts(digest, blobs) if blobs.is_held(digest) else ()
     return Update(
@@ -334,6 +337,8 @@ def _update(row: Row, blobs: BlobStore, packed: bytes | None, report: bytes | No
         parts,
         next(iter(counts), None),
         next(iter(_decoded([report] if report else [], partial(unpack, DataReport))), None),
+        trained_on.spans,
+        trained_on.work,
     )
 
 

@@ -457,8 +457,9 @@ class AdminJobs:
         """What the author of a new job should know; empty if nothing."""
         from agent.daemon.jobs.draft_checks import unserved_result  # noqa: PLC0415
 
-        found = [without_data(job.dataset, self._site.settings.datasets, this_site()), unserved_result(self._site, job)]
-        if job.dataset in self._site.settings.datasets and not self._site.settings.can_train:
+        missing = "" if job.shared_name else without_data(job.dataset, self._site.settings.datasets, this_site())
+        found = [missing, unserved_result(self._site, job)]
+        if not missing and not self._site.settings.can_train:
             found.append(f"{this_site()} takes no part: {self._site.settings.why_not}")
         found.append(await self.privacy.warning(job))
         bound = self._site.settings.dataset_floors.get(job.dataset)
@@ -473,7 +474,7 @@ class AdminJobs:
             )
         if job.repeat and job.privacy.epsilon:
             found.append("each cycle costs the job's epsilon anew, until cycles_max or a dataset's epsilon_total")
-        if job.is_protected or job.repeat:
+        if job.is_protected or job.repeat or job.is_split:
             if older := self._without(capability_for_job(job), job.residency):
                 found.append(
                     f"an older Atoll, which cannot read this job, runs at {name_some(self._site, older)}:"
@@ -499,6 +500,7 @@ class AdminJobs:
             and (supports(member.record, Capability.STANDING_JOBS) or not spec.repeat)
             and (supports(member.record, Capability.STANDING_TREES) or not (spec.repeat and spec.trees))
             and (supports(member.record, Capability.PERSONS) or not spec.protected_column)
+            and (supports(member.record, Capability.SPLITS_JOBS) or not spec.is_split)
         ]
         if not (site.is_draining or site.site_jobs.is_barred_for_good):
             candidates.insert(0, (site.identity, site.swim.record))

@@ -211,7 +211,7 @@ class JobSpec:
     seed: int | None = None
     """Jobs with the same seed get the same random numbers at a site; None: the job has its own."""
     round_timeout_s: float | None = None
-    """None: ``ROUND_TIMEOUT_S``, and training may take as long as it makes progress."""
+    """None: ``ROUND_TIMEOUT_S`` or a longer ``round_seconds``, and training may take as long as it makes progress."""
     is_float_mean: bool = False
     """Sum updates in float32 instead of exactly: faster for large models."""
     staleness_max: int = 0
@@ -300,9 +300,9 @@ class JobSpec:
         if self.code:
             values |= {"recipe": RECIPE, "code": _digest("code", self.code)}
         if self.round_timeout_s is None:
-            values["round_timeout_s"] = ROUND_TIMEOUT_S
+            values["round_timeout_s"] = max(ROUND_TIMEOUT_S, self.round_seconds)
         else:
-            values["round_s_max"] = self.round_timeout_s * ROUND_TIMEOUTS_MAX
+            values["round_s_max"] = self.round_timeout_s * ROUND_TIMEOUTS_MAX + self.round_seconds
         if self.outer_rate is None:
             values["outer_rate"] = OUTER_RATES.get(self.outer, 1.0)
         return Job(**{**values, "id": identifier, "committee": committee, "regions": regions})

@@ -56,6 +56,8 @@ def _find_misfits_of_shared_dataset(raw: RawKeys) -> Iterator[tuple[str, str]]:
         "group_column": "the folder val holds the samples for evaluation; remove it",
     }
     yield from ((key, why) for key, why in reasons.items() if raw.get(key))
+    if "epochs" in raw and raw.get("rule", "mean") != "mean":
+        yield "rule", "the last samples of epochs may go to fewer sites than the rule needs; set rounds, not epochs"
     if raw.get("correction", "none") != "none":
         yield "correction", "it corrects for sites whose data differ, but all sites draw from the same; remove it"
 

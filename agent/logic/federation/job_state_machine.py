@@ -82,6 +82,7 @@ from agent.logic.federation.state.events import (
     Replied,
     RowsCounted,
     SendReply,
+    ShardSizesRead,
     SharesOpened,
     Trained,
     Unmasked,
@@ -112,6 +113,7 @@ from agent.wire import mesh_calls
 from agent.wire.catalog_documents import NO_EXTENSION, Job
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import MaskRequest, SharesRequest, SignatureRequest
+from agent.wire.training_work import Lease
 
 if TYPE_CHECKING:
     from agent.logic.federation.job_extension import Extension
@@ -207,7 +209,9 @@ class JobMachine:
                 job, region, me, outbox, listener, self._sources, self.history.content, self._on_withdrawn
             )
         else:
-            self.participant = Participant(env, self._sources, listener, self._on_withdrawn, self.history.content, sums)
+            self.participant = Participant(
+                env, self._sources, listener, self._on_withdrawn, self.history.content, sums, self._ask_for_lease
+            )
         self.participant.is_paused = job.is_paused
         if restored.value is not None:
             self.register.learn(restored.value.roster)
@@ -225,6 +229,8 @@ class JobMachine:
             self.whole,
             self.participant.invited,
         )
+        if isinstance(own := self.participant, Participant):
+            self._shared_parts = replace(self._shared_parts, leased=own.leases.take, leases_in_use=own.leases_in_use)
         self._volunteering = Volunteering(env)
         self._peers: tuple[SiteId, ...] = ()
         """Sites that the last invitation named."""
@@ -344,6 +350,9 @@ class JobMachine:
                 self._evaluator.evaluated(event)
             case RowsCounted():
                 self._rows_counted(event, now)
+            case ShardSizesRead():
+                if self.aggregation is not None:
+                    self.aggregation.shard_sizes_read(event, now)
             case WorkDone():
                 self._work_done(event, now)
             case WorkFailed():
@@ -877,6 +886,8 @@ class JobMachine:
 
     def _on_settled(self, _: Contributions) -> None:
         self.participant.settled()
+        if self.aggregation is not None:
+            self.aggregation.round_read(self._now)
         self._prune()
         self._outbox.emit(Progressed())
 
@@ -927,6 +938,10 @@ class JobMachine:
             self._early_withdrawal = message
         else:
             self.aggregation.withdrawn(sender, message, now)
+
+    def _ask_for_lease(self, now: float) -> None:
+        if self.aggregation is not None:
+            self.aggregation.volunteered(self._me, now)
 
     def _on_resigned(self, now: float) -> None:
         self._consider_claim(now, has_resigned=True)
@@ -1121,6 +1136,15 @@ class JobMachine:
             reply = replace(reply, is_downloading=True)
         return reply
 
+    def _exchange_leases(self, notice: mesh_calls.Notice, now: float) -> tuple[Lease, ...]:
+        """Take the lease of an invitation, and return those that its aggregator may not know of."""
+        is_invitation = notice.epoch >= (1 if self.value is None else self.value.epoch) and notice.evaluate is None
+        if not (self.job.leases_samples and is_invitation and isinstance(self.participant, Participant)):
+            return ()
+        if notice.lease is not None:
+            self.participant.leases.take(notice.lease, notice.epoch, now)
+        return self.participant.leases_in_use(notice.epoch, notice.round + 1)
+
     def _noticed(self, call: int, sender: SiteId, notice: mesh_calls.Notice, now: float) -> None:
         reason = self._refusal()
         if notice.epoch and notice.evaluate is None:  # without an epoch, an operator only asks
@@ -1131,7 +1155,7 @@ class JobMachine:
         awaits_approval = bool(reason) and self._context.awaits_approval(self.job)
         reply = mesh_calls.NoticeReply(not reason, reason, awaits_approval=awaits_approval)
         if not reason:
-            reply = self._with_progress(reply)
+            reply = replace(self._with_progress(reply), leases=self._exchange_leases(notice, now))
         if not notice.epoch and self.job.privacy.secure_sum:
             reply = replace(reply, gave_up_on=self._gave_up_on())
         if notice.evaluate is not None and not reason:

@@ -198,6 +198,11 @@ class CodePermission:
         if self._why_never:
             return self._why_never
         digest = Digest(job.code)
+        if allowed == "none" and job.shared_name:
+            return (
+                "shared datasets are for shipped recipes only here; the operator can allow own code with "
+                '[training.shared] code = "approved"'
+            )
         if allowed == "none":
             return (
                 f"dataset '{job.dataset}' is for shipped recipes only here; its operator can allow own code with "

@@ -209,20 +209,30 @@ class SiteJobContext:
             return self.settings.why_not
         if not self.may_hold(job, self._me):
             return f"the job is restricted to {', '.join(job.residency)}"
-        patterns = self.settings.datasets.get(job.dataset)
-        if patterns is None:
-            return (
-                f"no dataset '{job.dataset}' here; bind one with [datasets.{job.dataset}] path = "
-                "... in the configuration"
-            )
-        if not any(fnmatchcase(job.id, pattern) for pattern in patterns):
-            return f"the operator allows dataset '{job.dataset}' to other jobs only"
+        if why := self._dataset_refusal(job):
+            return why
         is_outside = job.regions and region_of(job, self.region(self._me)) is None
         if is_outside and job.privacy.secure_sum:
             return "this site is in none of the job's regions, so its update would be in no secure aggregation"
         floor = self.settings.dataset_floors.get(job.dataset, MinimumPrivacy())
         person = self.settings.dataset_persons.get(job.dataset, "")
         return recipe_refusal(job, self.settings.recipe_permissions) or floor_refusal(job, floor, person)
+
+    def _dataset_refusal(self, job: Job) -> str:
+        if bool(job.shared_name) != bool(job.shared_data):  # no Atoll writes such a job, but a submitter can sign one
+            return "the job does not name both a shared dataset and its index"
+        patterns = self.settings.shared_jobs if job.shared_name else self.settings.datasets.get(job.dataset)
+        if patterns is None:
+            return (
+                f"no dataset '{job.dataset}' here; bind one with [datasets.{job.dataset}] path = "
+                "... in the configuration"
+            )
+        is_named = bool(job.shared_name) and job.id.rpartition("-")[0] in patterns
+        if is_named or any(fnmatchcase(job.id, pattern) for pattern in patterns):
+            return ""
+        if job.shared_name:
+            return 'the operator keeps the job away from this site; [training.shared] jobs = ["*"] allows it'
+        return f"the operator allows dataset '{job.dataset}' to other jobs only"
 
     def _loss_refusal(self, job: Job) -> str:
         return FORGOTTEN_SUMS if job.privacy.secure_sum and self.may_have_forgotten(job) else ""
@@ -262,6 +272,8 @@ class SiteJobContext:
 
         DP-SGD keeps to a budget only if the job's code cooperates, so somebody must have read that code.
         """
+        if job.shared_name:
+            return self.settings.shared_code
         allowed = self.settings.dataset_code.get(job.dataset, without_data)
         floor = self.settings.dataset_floors.get(job.dataset, MinimumPrivacy())
         relies_on_code = floor.epsilon_total and job.privacy.is_dp_sgd
@@ -331,7 +343,8 @@ class SiteJobContext:
         if job.is_protected and self.is_older(site):
             return False
         member = self._swim.members().get(site)
-        if (job.repeat or job.privacy.group_column) and member and not supports(member.record, capability_for_job(job)):
+        is_unreadable = job.repeat or job.privacy.group_column or job.is_split
+        if is_unreadable and member and not supports(member.record, capability_for_job(job)):
             return False
         if member and not self._can_check_signature(member.record, job):
             return False

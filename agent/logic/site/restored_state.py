@@ -122,6 +122,10 @@ class SiteCapabilities(Struct):
     """What each recipe of a feature may use, by its name. Jobs with a recipe that is missing here are refused."""
     dataset_code: Mapping[str, str] = field(default_factory=dict)
     """Whose own code may use each data set: none, approved or signers."""
+    shared_jobs: tuple[str, ...] = ("*",)
+    """The jobs (glob patterns of ids) that may train on a shared dataset here."""
+    shared_code: str = "approved"
+    """Whose own code may do so: none, approved or signers."""
     code_of_models: str = "approved"
     """Which models may be code here: none, approved or signers."""
     reviewers: Mapping[bytes, str] = field(default_factory=dict)

@@ -895,7 +895,7 @@ class Site:
             self.site_blobs.code_decided(digest, now)
         for machine in machines:
             why = self.site_jobs.refusal(machine.job)
-            is_asked = machine.job.dataset in self.settings.datasets
+            is_asked = bool(machine.job.shared_name) or machine.job.dataset in self.settings.datasets
             is_open = not (machine.is_over or machine.job.is_cancelled)
             if why and is_asked and is_open and self.site_jobs.is_whole(machine.job.id):
                 self._outbox.append(LogMessage(f"job {machine.job.id} does not run here: {why}"))

@@ -578,6 +578,7 @@ SiteEffect = (
     | job.Evaluate
     | job.Check
     | job.CountRows
+    | job.ReadShardSizes
     | job.Work
     | job.ReleaseTrainer
     | job.SumEffect

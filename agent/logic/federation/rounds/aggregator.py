@@ -70,6 +70,7 @@ from agent.logic.federation.rounds.publication_check import (
     measure_base,
 )
 from agent.logic.federation.rounds.region_job_bridge import Plan
+from agent.logic.federation.rounds.sample_leasing import CountedSamples, SampleLeasing
 from agent.logic.federation.rounds.sampling import sum_order
 from agent.logic.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded
 from agent.logic.federation.rounds.shared_parts import SharedParts
@@ -82,7 +83,7 @@ from agent.logic.federation.rounds.update_collection import (
     CohortMember,
     CohortStatus,
 )
-from agent.logic.federation.rounds.update_weighting import CountedUpdate
+from agent.logic.federation.rounds.update_weighting import CountedUpdate, summed_work, totals_after
 from agent.logic.federation.state.blob_pins import Replication
 from agent.logic.federation.state.effect_queue import JobEnv, sources
 from agent.logic.federation.state.events import (
@@ -94,6 +95,7 @@ from agent.logic.federation.state.events import (
     Join,
     Label,
     Progressed,
+    ShardSizesRead,
     StoreBytes,
 )
 from agent.logic.federation.state.job_register import Committed, Outcome
@@ -196,6 +198,8 @@ class Aggregator:
         self._sampled, self._protections = parts.sampled, parts.protections
         self._cohort_min = parts.sums.cohort_min
         self._cohort = Cohort(env, parts.blob_pins, parts.history.content, parts.sums)
+        self._leasing = SampleLeasing(env, self._cohort, parts.history, value) if env.job.leases_samples else None
+        self._leased, self._leases_in_use = parts.leased, parts.leases_in_use
         self._range_coordinator = RangeCoordinator(env, parts.range_worker, parts.blob_pins.borrow, self._ranges_ended)
         self._replication = Replication(env, parts.register, self._secured)
         self._evaluation = EvaluationRequests(env, parts.evaluator, self._evaluated)
@@ -364,6 +368,9 @@ class Aggregator:
         self.phase = "collecting"
         self._stalled_round.reset()
         self._cohort.open(now, self._value.round + 1)
+        if self._leasing is not None:
+            self._leasing.open(self._value, now)
+            self._leasing.reported(self._me, self._leases_in_use(self.epoch, self._value.round + 1))
         self._has_base(now)
         self.invite(now)
         self._consider(now)
@@ -518,7 +525,7 @@ class Aggregator:
                 self._later("adopt", now + FETCH_TIMEOUT_S)
                 return
             taken = ParentRound(above.recoveries, above.round, above.parameters, value.round)
-            change = adopt_above(taken, self.epoch, self._outbox.operation())
+            change = adopt_above(taken, self.epoch, self._outbox.operation(), above.totals)
             self._blob_pins.promise(above.parameters)
             self._secure((above.parameters,), change, now)
         elif plan == "alone":
@@ -589,22 +596,29 @@ class Aggregator:
         """Let a site take part again that has declined."""
         if not self._cohort.volunteered(sender, now, partial(self._notify, now)):
             return mesh_calls.Declined("an invitation is under way; call again")
+        if self._leasing is not None and self.phase == "collecting":
+            self._leasing.asked(sender)
         self._soon("view", now)
         return mesh_calls.Done()
 
     def _notify(self, now: float, site: SiteId) -> None:
         begun, value = self._begun, self._value
+        lease = None if self._leasing is None else self._leasing.lease_of(site, now)
         if site == self._me:
             self._sampled(value.round + 1, now)
+            if lease is not None:
+                self._leased(lease, self.epoch, now)
             return
 
         def answered(reply: Reply | None, now: float) -> None:
             if begun == self._begun:
+                if self._leasing is not None and isinstance(reply, NoticeReply) and site in self.entries:
+                    self._leasing.reported(site, reply.leases)
                 self._cohort.answered(site, reply)
                 self._soon("consider", now)
 
         peers = self._cohort.peers(site) if self._is_worth_sharing else (self._me,)
-        notice = replace(self._notice(value), peers=peers)
+        notice = replace(self._notice(value), peers=peers, lease=lease)
         self._outbox.ask(site, notice, INVITE_TIMEOUT_S, answered)
 
     def _notice(self, value: JobValue) -> Notice:
@@ -630,6 +644,17 @@ class Aggregator:
         else:
             self._cohort.withdrawn(sender, message.reason, is_final=message.is_final, data=message.data)
         self._soon("consider", now)
+
+    def shard_sizes_read(self, event: ShardSizesRead, now: float) -> None:
+        """Begin to lease the samples of the job's shared dataset."""
+        if self._leasing is not None:
+            self._leasing.sizes_read(event, now)
+            self._consider(now)
+
+    def round_read(self, now: float) -> None:
+        """Go on if the leases have waited for the record of the last round."""
+        if self._leasing is not None and self._leasing.waiting_for and self.phase == "collecting":
+            self._later("consider", now)
 
     def blob_arrived(self, digest: Digest, now: float) -> None:
         """Handle the arrival of an update or of the parameters."""
@@ -689,11 +714,14 @@ class Aggregator:
         self._cohort.compare_data(self._value.round + 1)
         self._cohort.drop_unusable_keys()
         self._cohort.fill_seats(now, partial(self._notify, now))
-        status = self._cohort.status()
         self._timers.pop("consider", None)
         self._timers.pop("invite", None)
-        if len(status.fetched) < self._job.sites_min:
-            here, least = len(status.fetched), self._job.sites_min
+        if self._lease_samples(now):
+            self._close_if_ready(now)
+
+    def _close_if_ready(self, now: float) -> None:
+        status = self._cohort.status()
+        if (here := len(status.fetched)) < (least := self._updates_needed()):
             have = f"{here} of at least {least} updates"
             self._waiting_for = f"at least {least} updates (sites_min), {here} here so far"
             if all(entry.state == "out" for entry in self.entries.values()):
@@ -718,6 +746,18 @@ class Aggregator:
         self._cohort.closed(status, now)
         self.left_out = self._cohort.left_out(status.fetched, now)
         self._average(status.fetched, now)
+
+    def _lease_samples(self, now: float) -> bool:
+        """Give samples of a shared dataset to the sites that lack some; False while no update can be checked."""
+        if self._leasing is None:
+            return True
+        self._leasing.hand_out(now)
+        self._leasing.tell(now, partial(self._notify, now))
+        self._waiting_for = self._leasing.waiting_for
+        return not self._waiting_for
+
+    def _updates_needed(self) -> int:
+        return self._job.sites_min if self._leasing is None else self._leasing.updates_needed()
 
     def _lacks_sites_for_sum(self, sites: tuple[SiteId, ...], now: float) -> bool:
         """Whether the sites would refuse this cohort, because it leaves out too many sites that take part."""
@@ -938,9 +978,15 @@ class Aggregator:
                 counts=summed.counts if self._whole_job else None,
                 data=summed.record.data,
             )
+        samples = CountedSamples()
+        if self._leasing is not None:
+            samples = self._leasing.count((span for entry in content.entries for span in entry.spans), value)
+        totals = replace(totals_after(value.totals, content.entries, self._job.round_steps), passes=samples.passes)
+        content = replace(content, totals=totals, ledger=samples.ledger)
         metrics = self._competing_metrics(content)
         is_stalled = has_stalled(self._job, value.best, value.round, metrics)
-        rounds = round_ if is_stalled else value.cycle.after + length_of(self._job, value).rounds
+        is_last = is_stalled or samples.is_complete
+        rounds = round_ if is_last else value.cycle.after + length_of(self._job, value).rounds
         goes_on = not value.cycle.is_last(self._job)
         kept = carried if round_ < rounds or goes_on else None  # no round follows the last
         whole = replace(content, carried=kept)
@@ -961,6 +1007,8 @@ class Aggregator:
             best_by=self._job.best,
             coverage_by=self._job.coverage_by,
             may_fall_back=bool(self._job.repeat) and not self._job.trees,  # which fall back to their last forest
+            totals=totals,
+            work=summed_work([entry.work for entry in content.entries]),
         )
         change = unless_extended(change, value.extension)
         by_site = None
@@ -1241,7 +1289,7 @@ class Aggregator:
         if self.phase == "summing":
             return self.sum.resigned_because(now, OUT_OF_REACH_S)
         if self.phase == "collecting" and now - self._cohort.opened_at > OUT_OF_REACH_S:
-            missing = self._job.sites_min - len(self._cohort.status().fetched)
+            missing = self._updates_needed() - len(self._cohort.status().fetched)
             is_needed = missing > self._cohort.at_work()  # of many sites, some are always out of reach
             if is_needed and (beyond := self._cohort.out_of_reach()):
                 return f"{missing} more updates are needed, and {len(beyond)} living sites are out of reach"
@@ -1261,6 +1309,8 @@ class Aggregator:
         self._export_check.woke(now)
         self._successor_search.woke(now)
         self._row_poll.woke(now)
+        if self._leasing is not None and self._leasing.woke(now):
+            self._consider(now)
         for timer, at in list(self._timers.items()):
             if now >= at and self._timers.get(timer) == at:
                 del self._timers[timer]
@@ -1301,6 +1351,7 @@ class Aggregator:
             self._successor_search.wake_at(),
             self._row_poll.wake_at(),
             self.sum.wake_at(),
+            NEVER if self._leasing is None else self._leasing.wake_at(),
             *self._timers.values(),
         )
 

@@ -5,6 +5,8 @@ spread (median absolute deviation, which no straggler can stretch), plus slack. 
 the time that it took before, so that a small board among servers is counted each time. A site that was too late once
 gets one longer chance; after a second time the round does not wait for it.
 
+In a round with ``round_seconds``, all of this concerns only the time that a site needs besides its training.
+
 A mean must not lack most of the job's data. So the aggregator asks late sites for their progress shortly before it
 would go on without them, and waits as long as sites that hold most of the data make progress. Sites of older
 versions do not report any. Transfers that are running extend the wait too (``Cohort.awaits_transfers``).
@@ -28,6 +30,8 @@ SLACK_S = 2.0
 """Time to repeat one lost offer, and to transfer an update."""
 OWN_FACTOR = 1.5
 """Factor on the time that the site itself took for an earlier round."""
+TIMED_SLACK = 0.1
+"""Share of ``round_seconds`` by which a site may begin late, and still train for the whole time (``round_length``)."""
 
 ASK_BEFORE_S = 1.0
 """Late sites are asked this long before the deadline, so that answers over slow links arrive in time."""

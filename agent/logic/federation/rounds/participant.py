@@ -16,9 +16,11 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.error_summary import DISK_FULL
+from agent.logic.federation.rounds.round_length import RoundLength
 from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.rounds.update_submission import OFFER_TIMEOUT_S, RETRY, OfferListener, UpdateOffer
 from agent.logic.federation.rounds.update_weighting import is_counted
+from agent.logic.federation.samples.site_leases import SiteLeases
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import (
     Advanced,
@@ -41,6 +43,7 @@ from agent.logic.training.update_ranges import parts_of
 from agent.wire.data_report import DataReport
 from agent.wire.mesh_calls import Done, MetricCounts, Offer, Reply, Withdraw
 from agent.wire.messagepack_codec import pack
+from agent.wire.training_work import Lease, Span, Spans, Work
 
 EARLIER_MAX = 8
 """Most earlier updates whose rounds' contributions may still be missing while this site goes on training."""
@@ -48,6 +51,8 @@ COUNTS_KEY = "metric_counts "
 """Start of the key of the ``meta`` row with the counts of a job's open update; the job's id follows."""
 DATA_KEY = "data_report "
 """As ``COUNTS_KEY``, for the row with the columns that the update was trained on."""
+WORK_KEY = "update_work "
+"""As ``COUNTS_KEY``, for the row with its ``UpdateWork``."""
 ATTEMPTS_MAX = 3
 """A data set or a recipe that fails three times in one round will not get better by itself."""
 DISK_PAUSE = Backoff(first_s=10.0, max_s=300.0)
@@ -55,9 +60,17 @@ DISK_PAUSE = Backoff(first_s=10.0, max_s=300.0)
 SEATS_KEPT = 4
 """Invitations that are remembered, because a replaced aggregator's invitation may arrive after its successor's."""
 SOON_S = 0.001
+WAITING_FOR_SAMPLES = "waiting for samples"
 NO_KEY = "the update was not prepared for secure aggregation"
 TRAINER_IDLE_S = 60.0
 """In a sampled job, the trainer ends this long after its work, and frees its memory until the site is sampled again."""
+
+
+class UpdateWork(Struct):
+    """What an update was trained on."""
+
+    spans: Spans = ()
+    work: Work | None = None
 
 
 class Update(Struct):
@@ -72,6 +85,8 @@ class Update(Struct):
     """The parts that ``digest`` names, if the update is cut."""
     counts: MetricCounts | None = None
     data: DataReport | None = None
+    spans: tuple[Span, ...] = ()
+    work: Work | None = None
 
     @property
     def blobs(self) -> tuple[Digest, ...]:
@@ -90,11 +105,13 @@ class Participant:
         withdraw: Callable[[SiteId, Withdraw, float], None],
         known: Callable[[int], Contributions | None],
         sums: SiteSums | None = None,
+        ask_for_lease: Callable[[float], object] = lambda _now: None,
     ) -> None:
         """``withdraw`` tells this site's own aggregation that no update will come, if it is the aggregator.
 
         ``known`` returns what a committed round counted, or None if this site has not read it.
         ``sums`` is given if the job has secure sums; only a key is offered then.
+        ``ask_for_lease`` asks this site's own aggregation for samples of a shared dataset.
         """
         self._sums = sums
         self._job, self._me, self._outbox, self._context = env
@@ -132,6 +149,9 @@ class Participant:
         self._release_at = NEVER
         self._given: tuple[Digest, int] | None = None
         """The update that was last labelled for an aggregator, and that aggregator's epoch."""
+        self.leases = SiteLeases(env, self._follow_soon, ask_for_lease)
+        self._length = RoundLength(env.job)
+        self._round_seen_at = 0.0
 
     @property
     def activity(self) -> str:
@@ -171,6 +191,8 @@ class Participant:
         """Whether other sites can fetch the update: they cannot if its parts are missing, or not known."""
         if self._sums is not None:
             return self._sums.keeps(update.round, update.base)
+        if self._job.leases_samples and (update.digest == self.leases.void or not update.spans):
+            return False  # as good as lost
         has_parts_as_expected = bool(update.parts) == (parts_of(self._job) > 1)
         return has_parts_as_expected and all(map(self._context.is_held, update.blobs))
 
@@ -218,15 +240,23 @@ class Participant:
         """Train for ``round_`` once the register is known to have come so far; for a job that samples its sites."""
         if self._job.sites_per_round and round_ not in self._seats:
             self._seats.append(round_)
-            self._again_at, self._release_at = min(self._again_at, now + SOON_S), NEVER
+            self._release_at = NEVER
+            self._follow_soon(now)
+
+    def _follow_soon(self, now: float) -> None:
+        self._again_at = min(self._again_at, now + SOON_S)
+
+    def leases_in_use(self, epoch: int, round_: int) -> tuple[Lease, ...]:
+        """Return ``NoticeReply.leases`` for the aggregator of that epoch and round."""
+        update = self.update
+        of_update = [Lease(update.round, update.spans)] if update is not None and self._is_here(update) else []
+        return self.leases.report(of_update, epoch, round_)
 
     def follow(self, value: JobValue, now: float) -> None:
         """Do what ``value`` calls for: fetch, train, offer, or nothing."""
         if self._is_over:
             return
-        if self._value is None or self._value.round != value.round:
-            self._failures, self._disk_pause_s = 0, DISK_PAUSE.first_s
-        self._value = value
+        self._note(value, now)
         self._update_offer.follow(value)
         if self.is_paused:
             self._is_stopping = self._training is not None
@@ -246,9 +276,17 @@ class Participant:
             self._activity, self._awaiting = "waiting to be sampled", None
         elif self._failures < ATTEMPTS_MAX:
             carried = value.carried if self._job.correction != "none" else None
-            self._prepare(value.round + 1, value.parameters, carried)
+            self._prepare(value, value.parameters, carried, now)
         else:
             self._give_up(value, now)
+
+    def _note(self, value: JobValue, now: float) -> None:
+        if self._value is None or self._value.round != value.round:
+            self._failures, self._disk_pause_s = 0, DISK_PAUSE.first_s
+            self._round_seen_at = now
+        if self.is_paused or value.is_between_rounds:  # no site trains yet, so this one will not be late
+            self._round_seen_at = NEVER
+        self._value = value
 
     def _idle_because(self, value: JobValue) -> str:
         """Why this site has nothing to do, for people; empty if it trains or offers."""
@@ -268,20 +306,29 @@ class Participant:
             return False
         return self._sums is None and 0 < value.round + 1 - round_ <= self._job.staleness_max
 
-    def _prepare(self, round_: int, base: Digest, carried: Digest | None) -> None:
+    def _prepare(self, value: JobValue, base: Digest, carried: Digest | None, now: float) -> None:
+        round_ = value.round + 1
+        spans = self.leases.spans_for(value, now) if self._job.leases_samples else ()
+        lacks_samples = self._job.leases_samples and not spans
+        if not lacks_samples:
+            self._length.ready(round_, now - (self.leases.round_began_at if spans else self._round_seen_at))
         needed = [digest for digest in (base, carried) if digest is not None]
         missing = next((digest for digest in needed if not self._context.is_held(digest)), None)
-        if missing is None:
+        if missing is None and not lacks_samples:
             self._training, self._awaiting = (round_, frozenset(needed)), None
             self._activity, self._tried = "training", base
             self._outbox.emit(*(Label(digest, self._job.residency) for digest in needed))
-            above = None if self._value is None else self._value.above
-            whole_round = 0 if above is None else above.round + 1
-            self._outbox.emit(Train(self._job, round_, base, carried, whole_round))
-        elif self._awaiting != missing:
+            whole_round = 0 if value.above is None else value.above.round + 1
+            seconds, quota = self._length.begin(round_, spans)
+            self.leases.training = Lease(round_, spans)
+            train = Train(self._job, round_, base, carried, whole_round, spans, value.totals.steps, seconds, quota)
+            self._outbox.emit(replace(train, passes_done=value.totals.passes))
+        elif missing is not None and self._awaiting != missing:
             self._awaiting = missing
             self._activity = "fetching parameters"
             self._outbox.emit(FetchBlob(missing, self._sources()))
+        if lacks_samples:
+            self._activity = WAITING_FOR_SAMPLES
 
     def blob_arrived(self, digest: Digest, now: float) -> None:
         """Train as soon as the parameters are here."""
@@ -316,6 +363,7 @@ class Participant:
             self._sums.keep(OwnVector(event.round, event.base, event.key, event.samples))
             event = replace(event, update=blob_digest(event.key), parts=(), counts=None)
         self._training, self.progress, self._is_stopping = None, None, False
+        self._end_lease(event)
         if self._job.repeat:
             self.trouble = self.trouble_summary = ""
         if self._job.sites_per_round:
@@ -329,6 +377,8 @@ class Participant:
             event.parts,
             event.counts,
             event.data,
+            event.spans,
+            event.work,
         )
         value = self._value
         is_too_late = value is not None and value.round >= event.round and not self._is_late(event.round, value)
@@ -351,6 +401,12 @@ class Participant:
         if value is not None:
             self.follow(value, now)
 
+    def _end_lease(self, event: Trained) -> None:
+        if self.leases.void is not None:
+            self._update_offer.forget()
+        self.leases.training = self.leases.void = None
+        self._length.trained(event.spans, event.work)
+
     def _close(self, update: Update, state: str) -> None:
         self._persist(update, state)
         self.update = None
@@ -367,7 +423,8 @@ class Participant:
             "state": state,
         }
         writes: list[Write] = [Put("updates", row)]
-        for start, part in ((COUNTS_KEY, update.counts), (DATA_KEY, update.data)):
+        work = UpdateWork(update.spans, update.work) if update.spans or update.work else None
+        for start, part in ((COUNTS_KEY, update.counts), (DATA_KEY, update.data), (WORK_KEY, work)):
             if part is not None and state == "open":
                 writes.append(Put("meta", {"key": start + self._job.id, "value": pack(part)}))
             elif part is not None and update is self.update:
@@ -381,7 +438,7 @@ class Participant:
         round_, reason = event.round, event.reason
         if self._training is None or self._training[0] != round_:
             return
-        self._training = self.progress = None
+        self._training = self.progress = self.leases.training = None
         value = self._value
         was_stopped = self._is_stopping or bool(self._context.refusal(self._job))
         self._is_stopping = False
@@ -455,6 +512,10 @@ class Participant:
     def woke(self, now: float) -> None:
         """Retry when due."""
         self._update_offer.woke(now)
+        if self._activity == WAITING_FOR_SAMPLES:
+            self.leases.woke(now)
+        else:
+            self.leases.rest()
         if now >= self._again_at:
             self._again_at = NEVER
             if self._summary == DISK_FULL:
@@ -470,7 +531,7 @@ class Participant:
 
     def wake_at(self) -> float:
         """When a retry is due, or the end of an idle trainer."""
-        return min(self._again_at, self._release_at, self._update_offer.wake_at())
+        return min(self._again_at, self._release_at, self._update_offer.wake_at(), self.leases.wake_at())
 
     def _offer(self, update: Update, value: JobValue, now: float) -> None:
         if self._given != (update.digest, value.epoch):
@@ -490,8 +551,10 @@ class Participant:
             parts=update.parts,
             counts=update.counts,
             data=update.data,
+            spans=update.spans,
+            work=update.work,
         )
         if self._sums is not None:
-            offer = replace(offer, metrics=(), key=self._sums.offer())
+            offer = replace(offer, metrics=(), work=None, key=self._sums.offer())
         self._update_offer.offer(offer, now)
         self._activity = "offering"

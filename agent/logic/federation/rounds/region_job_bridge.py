@@ -309,6 +309,7 @@ class RegionDelegate:
             region.round,
             counts=self._counts,
             data=self._data,
+            work=above.work,
         )
 
     # --- events that concern the region's machine only -------------------------------------------

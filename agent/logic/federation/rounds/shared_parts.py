@@ -11,6 +11,7 @@ from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.history import RoundHistory
 from agent.logic.federation.state.job_register import Register
+from agent.wire.training_work import Lease
 
 
 class SharedParts(Struct):
@@ -27,3 +28,7 @@ class SharedParts(Struct):
     """None if this is not a region's part of a job."""
     sampled: Callable[[int, float], None] = lambda _round, _now: None
     """Tells this site's participant that it has a seat in that round."""
+    leased: Callable[[Lease, int, float], None] = lambda _lease, _epoch, _now: None
+    """Gives this site's participant its samples of a shared dataset."""
+    leases_in_use: Callable[[int, int], tuple[Lease, ...]] = lambda _epoch, _round: ()
+    """Returns what this site's participant would reply in ``NoticeReply.leases``."""

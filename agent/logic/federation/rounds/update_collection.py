@@ -23,6 +23,7 @@ from agent.logic.federation.rounds.data_comparison import DataComparison
 from agent.logic.federation.rounds.deadline import (
     ASK_EVERY_S,
     ASKED_MAX,
+    TIMED_SLACK,
     WAIT_S_MAX,
     SitePaces,
     TrainingProgress,
@@ -31,7 +32,7 @@ from agent.logic.federation.rounds.deadline import (
 from agent.logic.federation.rounds.sampling import RoundSample
 from agent.logic.federation.rounds.sharded_averaging import UPDATES_AT_ONE_SITE
 from agent.logic.federation.rounds.sum_interfaces import SiteSums
-from agent.logic.federation.rounds.update_weighting import CountedUpdate, late_by
+from agent.logic.federation.rounds.update_weighting import CountedUpdate, late_by, weighted_by_work
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import Doubt, FetchBlob, Progressed
@@ -168,11 +169,13 @@ class Cohort:
         """None unless the job samples its sites."""
         self._spare: dict[SiteId, Offer] = {}
         """Updates of sites without a seat, which an earlier aggregator has invited or which run an older version."""
+        self.without_samples: set[SiteId] = set()
+        """Sites for which no samples of the job's shared dataset are left; the round does not wait for them."""
 
     def open(self, now: float, round_: int = 0) -> None:
         """A round begins."""
         self._seats = RoundSample(self._job, round_) if self._job.sites_per_round else None
-        self._spare, self._invited = {}, []
+        self._spare, self._invited, self.without_samples = {}, [], set()
         self.entries, self._arrived_s, self.opened_at = {}, [], now
         self._comparison, self.pool = DataComparison(), CountsPool()
         self._refetch.clear()
@@ -215,7 +218,7 @@ class Cohort:
         if self._job.is_protected and self._context.is_older(site):
             entry = CohortMember("out", site, reason="its Atoll is too old for this job; upgrade it")
         elif not self._context.may_hold(self._job, site):
-            or_older = ", or its Atoll is too old for this job" if self._job.repeat else ""
+            or_older = ", or its Atoll is too old for this job" if self._job.repeat or self._job.is_split else ""
             entry = CohortMember("out", site, reason=f"its jurisdiction is not allowed{or_older}")
         elif site == self._me:
             reason = self._context.refusal(self._job)
@@ -303,6 +306,11 @@ class Cohort:
         elif entry is not None and entry.state == "training" and self._seats:
             self._ask_again(entry, now, notify)  # its new process does not know of its seat
         return True
+
+    def invite_again(self, site: SiteId, now: float, notify: Callable[[SiteId], None]) -> None:
+        """Call ``notify`` for a site that trains, and if it does not answer, invite it again later."""
+        if (entry := self.entries.get(site)) is not None and entry.state == "training":
+            self._ask_again(entry, now, notify)
 
     def _ask_again(self, entry: CohortMember, now: float, notify: Callable[[SiteId], None]) -> None:
         if entry.site == self._me:
@@ -427,6 +435,11 @@ class Cohort:
         for entry in refused:
             entry.state, entry.reason = "withdrawn", f"update refused: {reason}"[:400]
         return bool(refused)
+
+    def drop_update(self, site: SiteId) -> None:
+        """Forget the site's update, and wait for another one."""
+        entry = self.entries[site]
+        entry.state, entry.offer, entry.late_by, entry.is_remote = "training", None, 0, False
 
     def drop_unusable_keys(self) -> None:
         """Leave out keys with other terms, or whose signatures can no longer be checked.
@@ -598,6 +611,9 @@ class Cohort:
         was_counted_on = bool(entry.fetches and not entry.blobs)
         if not (entry.late_by or was_counted_on):  # those do not show how long this round takes
             took_s = now - self.opened_at - entry.after_s
+            if self._job.round_seconds:  # only the time around the training tells how long to wait for others
+                work = entry.offer and entry.offer.work
+                took_s = max(0.0, took_s - (work.seconds if work else self._job.round_seconds))
             self._arrived_s.append(took_s)
             self._paces.arrived(place, took_s)
         self._outbox.emit(Progressed())
@@ -622,7 +638,7 @@ class Cohort:
         open_ = tuple(
             place
             for place, entry in self.entries.items()
-            if entry.state in ("invited", "training", "offered") and place in alive
+            if entry.state in ("invited", "training", "offered") and place in alive and not self._is_idle(place)
         )
         if self._seats is not None:
             seated = self._seats.first(fetched.__contains__)
@@ -634,8 +650,11 @@ class Cohort:
         # How long a round takes is not known before its first update has come.
         longest_s = min(self._arrived_s, default=0.0) + self._job.round_timeout_s
         last_s = max((self.entries[place].after_s for place in open_), default=0.0)
-        close_at = self.opened_at + last_s + min(wait_s, longest_s)
+        close_at = self.opened_at + last_s + min(wait_s, longest_s) + self._job.round_seconds * (1 + TIMED_SLACK)
         return CohortStatus(tuple(sorted(fetched)), open_, close_at, link_s)
+
+    def _is_idle(self, place: SiteId) -> bool:
+        return place in self.without_samples and self.entries[place].offer is None
 
     def have_most_data(self, status: CohortStatus, now: float) -> bool:
         """Whether sites that still train have more data than all updates that are here."""
@@ -656,7 +675,7 @@ class Cohort:
         slow = [place for place in status.open if self._is_held_up(self.entries[place], open_s)]
         if len(slow) >= len(status.fetched) or self._count_samples(slow) > self._count_samples(status.fetched):
             return open_s < WAIT_S_MAX
-        is_in_time = open_s < min(self._arrived_s, default=0.0) + self._job.round_timeout_s
+        is_in_time = open_s - self._job.round_seconds < min(self._arrived_s, default=0.0) + self._job.round_timeout_s
         return is_in_time and not all(map(self._paces.is_given_up, slow))
 
     def _is_held_up(self, entry: CohortMember, open_s: float) -> bool:
@@ -665,7 +684,7 @@ class Cohort:
             return True
         if entry.downloaded_s is None:
             return False
-        usual_s = min(patience_s(self._arrived_s), self._job.round_timeout_s)
+        usual_s = min(patience_s(self._arrived_s), self._job.round_timeout_s) + self._job.round_seconds
         return open_s < entry.downloaded_s + 2 * ASK_EVERY_S + usual_s  # one answer may be lost
 
     def _count_samples(self, places: Iterable[SiteId]) -> int:
@@ -677,7 +696,7 @@ class Cohort:
         found = [
             LeftOut(entry.site, why[:200], entry.region)
             for place, entry in self.entries.items()
-            if place not in counted and (why := self._missing_because(place, entry, now))
+            if place not in counted and not self._is_idle(place) and (why := self._missing_because(place, entry, now))
         ]
         return tuple(found[:LEFT_OUT_MAX])
 
@@ -709,15 +728,13 @@ class Cohort:
     def list_updates(self, places: Iterable[SiteId]) -> tuple[CountedUpdate, ...]:
         """The updates of these sites and regions, as they are now."""
         entries = (self.entries[place] for place in places)
-        return tuple(
-            CountedUpdate(entry.offer, entry.site, entry.region, entry.late_by)
-            for entry in entries
-            if entry.offer is not None
+        return weighted_by_work(
+            [CountedUpdate(entry.offer, entry.site, entry.region, entry.late_by) for entry in entries if entry.offer]
         )
 
     def closed(self, status: CohortStatus, now: float) -> None:
         """The round goes on without the sites that are late."""
-        self._paces.closed(status.open, now - self.opened_at)
+        self._paces.closed(status.open, max(0.0, now - self.opened_at - self._job.round_seconds))
 
     def woke(self, now: float, *, is_open: bool) -> None:
         """Fetch again what is due."""

@@ -59,6 +59,10 @@ class UpdateOffer:
         """Whether the aggregator has said, in this epoch and round, that it has the update."""
         return self._taken == (value.epoch, value.round, update)
 
+    def forget(self) -> None:
+        """Offer the next update even if it has the bytes of one that the aggregator has taken."""
+        self._taken = None
+
     def retry(self, now: float) -> None:
         """Call ``again`` after a pause."""
         self._again_at = now + self._pause_s

@@ -1,7 +1,10 @@
 """Which updates a round counts, and how much each weighs in the mean.
 
+An update weighs as much as its work, if all updates of the round report theirs in one unit. Otherwise it weighs as much
+as its samples.
+
 An update that comes too late for its round counts in a later one if the job allows it (``staleness_max``). The
-round then adds what the update changed in the parameters that it started from, with a lower weight: its samples
+round then adds what the update changed in the parameters that it started from, with a lower weight: the usual one
 divided by the square root of one more than the rounds that it is late.
 
 Rule: an update is counted once. An aggregator counts a late one only if it knows every round that may have
@@ -10,13 +13,18 @@ counted it before.
 Source: Nguyen et al. 2022, "Federated Learning with Buffered Asynchronous Aggregation", section 5.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from math import isqrt
 
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.state.job_register_transitions import Contribution, Contributions
 from agent.wire.mesh_calls import Metrics, Offer, Summand
+from agent.wire.training_work import AMOUNT_MAX, Work, WorkTotals, count_samples
+
+WEIGHT_BITS = 32
+"""The weights of a round are scaled to a sum of so many bits, which an exact mean has room for."""
 
 
 class CountedUpdate(Struct):
@@ -31,6 +39,8 @@ class CountedUpdate(Struct):
     """Rounds between the one that it was made for and this one."""
     is_outlier: bool = False
     """Known only once the round's rule has compared the updates."""
+    amount: int = 0
+    """Its weight if it is on time (``weighted_by_work``); 0: its samples."""
 
     def summand(self, part: int | None = None) -> Summand:
         """The term of the weighted sum for one ``part`` of the update, or for the whole update."""
@@ -38,7 +48,7 @@ class CountedUpdate(Struct):
         return Summand(
             offer.update if part is None else offer.parts[part],
             self.site,
-            weight_of(offer.samples, self.late_by),
+            weight_of(self.amount or offer.samples, self.late_by),
             offer.base if self.late_by else None,
         )
 
@@ -57,7 +67,48 @@ class CountedUpdate(Struct):
             offer.until,
             built_in,
             is_outlier=self.is_outlier,
+            spans=offer.spans,
+            work=offer.work,
         )
+
+
+def weighted_by_work(updates: Sequence[CountedUpdate]) -> tuple[CountedUpdate, ...]:
+    """Return the updates of a round, each with its ``amount`` if their work can be compared."""
+    works = [update.offer.work for update in updates]
+    if summed_work(works) is None:
+        return tuple(updates)
+    shift = max(0, sum(work.amount for work in works if work).bit_length() - WEIGHT_BITS)
+    return tuple(
+        replace(update, amount=max(1, work.amount >> shift))
+        for update, work in zip(updates, filter(None, works), strict=True)
+    )
+
+
+def summed_work(works: Sequence[Work | None]) -> Work | None:
+    """Return the work of sites that have trained side by side; None unless all report some, in one unit."""
+    known = [work for work in works if work is not None and work.amount]
+    if not known or len(known) < len(works) or len({work.unit for work in known}) > 1:
+        return None
+    losses = [(work.loss, work.amount) for work in known if work.loss is not None]
+    with_loss = sum(amount for _, amount in losses)
+    return Work(
+        min(AMOUNT_MAX, sum(work.amount for work in known)),
+        known[0].unit,
+        max(work.steps for work in known),
+        sum(work.seconds for work in known) / len(known),
+        sum(loss * (amount / with_loss) for loss, amount in losses) if losses else None,
+    )
+
+
+def totals_after(totals: WorkTotals, entries: Sequence[Contribution], round_steps: int) -> WorkTotals:
+    """Return the totals with a round's work. Sites that do not tell theirs have made the job's ``round_steps``."""
+    steps = max((round_steps if entry.work is None else entry.work.steps for entry in entries), default=0)
+    samples = tokens = 0
+    for entry in entries:
+        work = entry.work
+        tokens += work.amount if work and work.unit == "tokens" else 0
+        samples += count_samples(entry.spans) or (work.amount if work and work.unit == "samples" else 0)
+    return replace(totals, steps=totals.steps + steps, samples=totals.samples + samples, tokens=totals.tokens + tokens)
 
 
 def weight_of(samples: int, late_by: int) -> int:
@@ -66,7 +117,7 @@ def weight_of(samples: int, late_by: int) -> int:
     A whole number, so that every aggregator computes the same: ``floor(samples / sqrt(1 + late_by))``.
 
     Args:
-        samples: how many it was trained on, > 0.
+        samples: how many it was trained on, or its work; > 0.
         late_by: rounds between the one it was made for and the one that counts it, >= 0.
     """
     return max(1, isqrt(samples * samples // (1 + late_by)))

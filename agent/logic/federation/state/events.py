@@ -215,6 +215,15 @@ class RowsCounted(Struct):
     """What is wrong with the data; for this site's operator only."""
 
 
+class ShardSizesRead(Struct):
+    """The result of ``ReadShardSizes``."""
+
+    sizes: tuple[int, ...] = ()
+    """The samples to train on in each shard of the index, so 0 for validation; empty if it could not be read."""
+    reason: str = ""
+    """Why not; other sites may see it."""
+
+
 class Persisted(Struct):
     """The rows of the ``Persist`` with this token are durable."""
 
@@ -315,6 +324,7 @@ JobEvent = (
     | Evaluated
     | Checked
     | RowsCounted
+    | ShardSizesRead
     | WorkDone
     | WorkFailed
     | Persisted
@@ -422,6 +432,14 @@ class Train(Struct):
     """With ``Job.round_seconds``: for how long to train. It is less than that for a site that begins late."""
     quota: int = 0
     """How many samples of ``spans`` go to code that takes all its samples at once, and so cannot be stopped in time."""
+    passes_done: float = 0.0
+    """``WorkTotals.passes`` when the round began."""
+
+
+class ReadShardSizes(Struct):
+    """Fetch and read the index of the job's shared dataset: ``ShardSizesRead`` follows."""
+
+    job: Job
 
 
 class PrefetchShards(Struct):
@@ -662,6 +680,7 @@ JobEffect = (
     | ForgetBlob
     | Train
     | PrefetchShards
+    | ReadShardSizes
     | Evaluate
     | Check
     | CountRows

@@ -166,6 +166,13 @@ class RoundHistory:
         counted = None if self._is_doubted else self._rounds.get(round_)
         return counted.content if isinstance(counted, CommittedRound) else None
 
+    def last(self, value: JobValue) -> Contributions | None:
+        """What the last round of ``value`` counted; None if it is not known here. Its digest leaves no doubt."""
+        counted = self._rounds.get(value.round)
+        if isinstance(counted, CommittedRound) and counted.contributions == value.contributions:
+            return counted.content
+        return None
+
     def sought(self) -> set[Digest]:
         """Digests of contributions that were not read yet, or are unreadable because a newer version wrote them."""
         links = (counted.previous for counted in self._rounds.values())

@@ -78,6 +78,8 @@ class ParentRound(Struct):
     """The region's round that made them."""
     alone_from: Counter = 0
     """The region goes on alone from this round of its own; after any later one it waits for the whole job."""
+    work: Work | None = omitted(None)
+    """Of the round that has ``samples``. An older site that writes drops it."""
 
 
 METRICS_READ = 8
@@ -256,8 +258,6 @@ class JobValue(Struct):
     cycle: Cycle = omitted(NO_CYCLE)
     totals: WorkTotals = omitted(NO_WORK)
     """An older site that writes drops them; it takes no part in a job that ``is_split``."""
-    ledger: BlobDigest | None = omitted(None)
-    """The ``SampleLedger`` of a job with a shared dataset, after ``round`` rounds."""
     extension: JobLength = omitted(NO_EXTENSION)
     """The totals to which the job was extended; see ``length_of``."""
 
@@ -356,6 +356,8 @@ class Contribution(Struct):
 
 LEFT_OUT_MAX = 1000
 """Most sites that a round names as left out; only jobs of thousands of sites can have more."""
+LEDGER_BOUNDS_MAX = 400_000
+"""Two numbers for each gap between counted samples. A site leaves a few, and a round's spans at most one each."""
 
 
 class LeftOut(Struct):
@@ -400,6 +402,10 @@ class Contributions(Struct):
 
     0: not known, because the job was paused or got another aggregator meanwhile.
     """
+    totals: WorkTotals = omitted(NO_WORK)
+    """The job's work up to and with this round."""
+    ledger: Annotated[tuple[Counter, ...], AtMost(LEDGER_BOUNDS_MAX)] = omitted(())
+    """The samples of the job's shared dataset that all rounds so far have counted (``samples/sample_ledger``)."""
 
 
 Change = Callable[[bytes | None], bytes | Refusal]
@@ -523,6 +529,8 @@ def commit_round(
     best_by: str = "",
     coverage_by: str = "holdout",
     may_fall_back: bool = False,
+    totals: WorkTotals = NO_WORK,
+    work: Work | None = None,
 ) -> Change:
     """Move from ``round_ - 1`` to ``round_`` committed rounds; the last one ends the training.
 
@@ -541,6 +549,8 @@ def commit_round(
         best_by: ``Job.best``.
         coverage_by: ``Job.coverage_by``.
         may_fall_back: ``base`` becomes the fallback if this is the first round of a cycle.
+        totals: the job's work with this round.
+        work: that of a region's round.
     """
 
     def apply(now: JobValue) -> JobValue | str:
@@ -550,7 +560,7 @@ def commit_round(
             return "the round starts from other parameters by now"
         last = round_ >= rounds
         state: State = "running" if not last else "exporting" if has_end else "finished"
-        above = None if now.above is None else replace(now.above, samples=samples)
+        above = None if now.above is None else replace(now.above, samples=samples, work=work)
         return _with(
             now,
             operation,
@@ -563,6 +573,7 @@ def commit_round(
             cycle=replace(now.cycle, fallback=base) if may_fall_back and now.round == now.cycle.after else now.cycle,
             best=better(now.best, round_ - 1, base, metrics, best_by, coverage_by=coverage_by),
             sum=None,
+            totals=totals,
         )
 
     return _fenced(epoch, operation, apply)
@@ -615,8 +626,8 @@ def _rank(one: Evaluation, best_by: str) -> tuple[float, ...] | None:
     return known.get("accuracy", -1.0), -min(loss, float_info.max)  # a register holds no infinity
 
 
-def adopt_above(above: ParentRound, epoch: int, operation: bytes) -> Change:
-    """Have a region's next round start from parameters of the whole job."""
+def adopt_above(above: ParentRound, epoch: int, operation: bytes, totals: WorkTotals = NO_WORK) -> Change:
+    """Have a region's next round start from parameters of the whole job, and from its ``totals``."""
 
     def apply(now: JobValue) -> JobValue | str:
         known = now.above
@@ -624,7 +635,7 @@ def adopt_above(above: ParentRound, epoch: int, operation: bytes) -> Change:
             return f"the region starts from round {known.round} already"
         if now.round != above.after:
             return f"the region has committed round {now.round}"
-        return _with(now, operation, parameters=above.parameters, above=above)
+        return _with(now, operation, parameters=above.parameters, above=above, totals=totals)
 
     return _fenced(epoch, operation, apply)
 
