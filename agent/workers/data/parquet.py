@@ -1,6 +1,5 @@
 """Reads tables from Parquet files."""
 
-import io
 import json
 from collections.abc import Callable
 from datetime import date, time, timedelta
@@ -13,6 +12,7 @@ from uuid import UUID
 from arro3.core import Array, DataType, Field
 from arro3.io import read_parquet as open_parquet
 
+from agent.drivers.datasets.bounded_file import BoundedFile
 from agent.workers.data.column_buffer import Cell, Cells
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.sandbox.library_aborts import abort_reported_as
@@ -20,15 +20,6 @@ from agent.workers.sandbox.library_aborts import abort_reported_as
 Convert = Callable[[Array], list[Cell]]
 EXTENSION = "ARROW:extension:name"
 _BINARY = (DataType.is_binary, DataType.is_large_binary, DataType.is_binary_view, DataType.is_fixed_size_binary)
-
-
-class _File(io.FileIO):
-    """Fails at its end, where arro3 would go on skipping the billions of values that a damaged header claims."""
-
-    def read(self, size: int | None = -1, /) -> bytes:
-        if not (data := super().read(size)) and size:
-            raise OSError("a part of it reaches beyond its end")
-        return data
 
 
 def read_parquet(path: Path) -> Cells:
@@ -43,7 +34,7 @@ def read_parquet(path: Path) -> Cells:
         mend="write the Parquet file again, or allow more memory",
     )
     try:
-        with abort_reported_as(aborted), _File(path) as file:
+        with abort_reported_as(aborted), BoundedFile(path) as file:
             return _cells(file, path.name)
     except (MemoryError, KeyboardInterrupt):
         raise
@@ -53,7 +44,7 @@ def read_parquet(path: Path) -> Cells:
         ) from None
 
 
-def _cells(file: _File, name: str) -> Cells:
+def _cells(file: BoundedFile, name: str) -> Cells:
     schema = open_parquet(file).schema
     fields = [schema.field(at) for at in range(len(schema))]
     cells = Cells(name, [field.name for field in fields], "row")
@@ -69,7 +60,7 @@ def _cells(file: _File, name: str) -> Cells:
     return cells
 
 
-def _opaque_columns(file: _File, fields: list[Field], rows: int) -> set[int]:
+def _opaque_columns(file: BoundedFile, fields: list[Field], rows: int) -> set[int]:
     """Return the binary columns that are not text; older programs store text as binary, too."""
     binary = {at for at, field in enumerate(fields) if _is_binary(_plain_type(field))}
     opaque = {at for at in binary if _is_uuid(fields[at])}

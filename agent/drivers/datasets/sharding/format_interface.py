@@ -1,0 +1,75 @@
+"""What the cutting of shards needs from each format."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from io import BufferedReader
+from typing import Final, Generic, Literal, NamedTuple, TypeVar
+
+from agent.drivers.datasets.sharding.source_files import SourceFile
+from agent.logic.datasets.index import DatasetIndex, Format, Shard
+
+Samples = TypeVar("Samples")
+TextSample = Literal["passage", "line", "paragraph", "file"]
+TokenType = Literal["uint16", "uint32", "int32", "int64"]
+
+BLOCK_BYTES: Final = 1 << 20
+"""About so much is read at once."""
+SAMPLE_BYTES_MAX: Final = 64 << 20
+"""Twenty long novels. A file without line ends must not fill the memory."""
+PASSAGE_CHARS: Final = 4000
+"""About a thousand tokens of English."""
+
+
+@dataclass(frozen=True, slots=True)
+class ShardingOptions:
+    """What the user has said about the files; the names are those of the flags of ``atoll dataset push``."""
+
+    format: Format | None = None
+    exclude: Sequence[str] = ()
+    sample: TextSample | None = None
+    passage_chars: int | None = None
+    columns: Sequence[str] = ()
+    dtype: TokenType | None = None
+    sequence: int | None = None
+    holdout: float | None = None
+    shard_bytes: int | None = None
+
+
+class Block(NamedTuple, Generic[Samples]):
+    """Consecutive samples of a file."""
+
+    samples: Samples
+    length: int
+    bytes: int
+    """Without compression."""
+    layout: object = None
+    """Only blocks with equal layouts can be in one shard."""
+
+
+@dataclass
+class SampleFormat(ABC, Generic[Samples]):
+    """Reads the files of one push in order, and remembers what must be the same in all of them."""
+
+    options: ShardingOptions
+    notes: list[str] = field(default_factory=list)
+    """What the user should know."""
+
+    @abstractmethod
+    def read(self, source: SourceFile, file: BufferedReader) -> Iterator[Block[Samples]]:
+        """Yield the samples of a file; ``UsageError`` names the place of damaged or inconsistent ones."""
+
+    def end_role(self) -> None:
+        """All files for training, or all for validation, have been read."""
+
+    @abstractmethod
+    def cut(self, samples: Samples, start: int, stop: int) -> Samples:
+        """Return some of a block's samples, without keeping the others in memory."""
+
+    @abstractmethod
+    def join(self, parts: Sequence[Samples]) -> bytes:
+        """Return the contents of a shard."""
+
+    @abstractmethod
+    def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:
+        """Return the index, once all files are read."""

@@ -1,0 +1,98 @@
+"""Parquet files. A shard is one too, with one type for each kind of column."""
+
+import io
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from typing import Any, Final
+
+from arro3.core import Array, DataType, Field, RecordBatch, Schema, Table
+from arro3.io import read_parquet, write_parquet
+
+from agent.drivers.datasets.bounded_file import BoundedFile
+from agent.drivers.datasets.sharding.column_checks import ColumnChecks
+from agent.drivers.datasets.sharding.format_interface import Block, SampleFormat
+from agent.drivers.datasets.sharding.source_files import SourceFile
+from agent.foundation.errors import UsageError
+from agent.logic.datasets.index import ColumnKind, DatasetIndex, Shard
+
+BATCH_ROWS: Final = 256
+"""Few enough for rows with photographs or whole books."""
+
+
+class ParquetFormat(SampleFormat[Any]):
+    """A sample is a row."""
+
+    @cached_property
+    def _columns(self) -> ColumnChecks:
+        return ColumnChecks(self.options.columns)
+
+    def read(self, source: SourceFile, file: io.BufferedReader) -> Iterator[Block[Any]]:
+        """See ``SampleFormat``."""
+        rows, filled = 0, Counter[str]()
+        try:
+            with BoundedFile(file.fileno(), closefd=False) as bounded:
+                for found in read_parquet(bounded, batch_size=BATCH_ROWS):
+                    batch = self._convert(source.name, found)
+                    filled.update({name: batch.num_rows - batch[name].null_count for name in batch.column_names})
+                    rows += batch.num_rows
+                    yield Block(batch, batch.num_rows, batch.nbytes, batch.schema)
+        except (GeneratorExit, KeyboardInterrupt, MemoryError, UsageError):
+            raise
+        except BaseException as error:  # noqa: BLE001 - a panic in Rust is no Exception
+            raise UsageError(
+                f"cannot read {source.name}{f' after row {rows:,}' if rows else ''}",
+                why=str(error),
+                mend="download or write the Parquet file again",
+            ) from None
+        self._columns.note_file(source.name, rows, dict.fromkeys(filled, rows), filled)
+
+    def _convert(self, file: str, batch: Any) -> Any:
+        names, wanted = batch.column_names, self.options.columns
+        if missing := [name for name in wanted if name not in names]:
+            raise UsageError(f"{file} has no column {missing[0]!r}", why=f"it has {', '.join(names):.600}")
+        if len(set(names)) < len(names):
+            raise UsageError(f"{file} has two columns of one name", mend="rename one of them")
+        columns, fields = [], []
+        for name in wanted or names:
+            column = batch[name]
+            kind, stored = _find_kind(column.type)
+            self._columns.note_kind(name, kind, file)
+            converted = column if stored == column.type else column.cast(stored)
+            if kind is not None and converted.null_count > column.null_count:
+                mend = "store the column as text, or leave it out with --columns"
+                raise UsageError(f"{file} has a value in {name!r} that is out of range", mend=mend)
+            columns.append(converted)
+            fields.append(Field(name, stored))
+        return RecordBatch.from_arrays(columns, schema=Schema(fields))
+
+    def cut(self, samples: Any, start: int, stop: int) -> Any:
+        """See ``SampleFormat``."""
+        if stop - start == samples.num_rows:
+            return samples
+        return samples.take(Array([*range(start, stop)], DataType.int64()))
+
+    def join(self, parts: Sequence[Any]) -> bytes:
+        """See ``SampleFormat``."""
+        file = io.BytesIO()
+        write_parquet(Table.from_batches(parts), file, compression="zstd(3)")
+        return file.getvalue()
+
+    def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:
+        """See ``SampleFormat``."""
+        return DatasetIndex("parquet", shards, self._columns.list_columns())
+
+
+def _find_kind(found: Any) -> tuple[ColumnKind | None, Any]:
+    """Return the kind of a column, and its type in shards. Dates and times become text, as in private datasets."""
+    plain = found.value_type if DataType.is_dictionary(found) else found
+    if DataType.is_null(plain):
+        return None, plain
+    if DataType.is_integer(plain):
+        return "integer", DataType.int64()
+    if DataType.is_numeric(plain):
+        return "number", DataType.float64()
+    if DataType.is_boolean(plain):
+        return "boolean", plain
+    is_text = DataType.is_string(plain) or DataType.is_large_string(plain) or DataType.is_string_view(plain)
+    return ("text", DataType.large_utf8()) if is_text or DataType.is_temporal(plain) else ("nested", plain)
