@@ -9,6 +9,9 @@ FREE_BYTES_MIN: Final = 1 << 30
 FREE_SHARE_MIN: Final = 0.1
 FREE_BYTES_ENOUGH: Final = 20 << 30
 """This much is enough, however large the disk is."""
+DISK_IS_FULL: Final = "the disk is full"
+QUOTA_IS_USED: Final = "the quota for blobs is used up"
+"""The beginnings of the errors of a blob that finds no room."""
 
 
 def fills_up(free: int, total: int) -> bool:

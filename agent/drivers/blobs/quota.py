@@ -13,7 +13,7 @@ from typing import NoReturn
 
 from agent.drivers.system.directory_fsync_and_listing import files_in
 from agent.drivers.telemetry.prometheus_format import metric_family
-from agent.foundation.disk_space import format_bytes
+from agent.foundation.disk_space import DISK_IS_FULL, QUOTA_IS_USED, format_bytes
 from agent.foundation.errors import DiskFull, StoreFault
 
 
@@ -73,7 +73,7 @@ class BlobQuota:
             self.on_full()
         needed, used, most = map(format_bytes, (needed_bytes, used_bytes, self.bytes_max))
         raise StoreFault(
-            "the quota for blobs is used up",
+            QUOTA_IS_USED,
             why=f"{needed} more are needed, {used} of {most} are used",
             mend="atoll blobs list shows what uses it; "
             "atoll model retire NAME:VERSION frees the space of a version;"
@@ -112,7 +112,7 @@ class BlobQuota:
             needed, reserve, promised = map(format_bytes, (needed_bytes, self.reserve_bytes, promised_bytes))
             why = f"{needed} are needed, {format_bytes(free)} are free, {reserve} stay in reserve"
             raise DiskFull(
-                "the disk is full",
+                DISK_IS_FULL,
                 why=f"{why}, and {promised} are kept for other downloads" if promised_bytes else why,
                 mend=(
                     "free space on the disk of state_dir; atoll model retire NAME:VERSION frees the space of a version"

@@ -81,11 +81,11 @@ class SiteRoom:
     def __init__(self, limits: CodeLimits, trainer_bytes: int | None) -> None:
         """``trainer_bytes``: ``training.memory_bytes``, if that is set."""
         self._limits = limits
-        self.memory_bytes = min(limits.memory_bytes, trainer_bytes or limits.memory_bytes)
-        if self.memory_bytes < limits.memory_bytes:
-            self.memory_fix = "raise [training] memory_bytes"
+        self._memory_bytes = min(limits.memory_bytes, trainer_bytes or limits.memory_bytes)
+        if self._memory_bytes < limits.memory_bytes:
+            self._memory_fix = "raise [training] memory_bytes"
         else:
-            self.memory_fix = f"{'set' if 'memory_mib' in limits.derived else 'raise'} [training.code] memory_mib"
+            self._memory_fix = f"{'set' if 'memory_mib' in limits.derived else 'raise'} [training.code] memory_mib"
 
     def check_values(self, values: int) -> None:
         """Check, before the model is built, that the round's parameters fit into memory in half precision."""
@@ -99,11 +99,12 @@ class SiteRoom:
 
     def check_merge(self, size: ModelSize) -> None:
         """Check that the whole model fits into memory as float32."""
-        self._check_memory(f"publishing {_count(size.values)} parameters takes", VALUE_BYTES * size.values)
+        what = f"publishing {_count(size.values)} parameters takes"
+        self._check_memory(what, VALUE_BYTES * size.values, "leave out publish")
 
     def can_merge(self, size: ModelSize, free_bytes: int) -> bool:
         """Whether the whole model fits as float32 into memory, into a blob, and twice onto the disk."""
-        return VALUE_BYTES * size.values <= min(self.memory_bytes, BLOB_BYTES_MAX, free_bytes // 2)
+        return VALUE_BYTES * size.values <= min(self._memory_bytes, BLOB_BYTES_MAX, free_bytes // 2)
 
     def check_files(self, values: int, free_bytes: int) -> None:
         """Check that a file of so many parameters can be written."""
@@ -116,11 +117,11 @@ class SiteRoom:
             what = f"{what}, and {format_bytes(free_bytes)} are free at the site; free disk space"
             raise AttemptFailed(what, summary=what, cause="site")
 
-    def _check_memory(self, what: str, needed: int) -> None:
-        if needed > self.memory_bytes:
-            granted = f"the site grants {format_bytes(self.memory_bytes)}"
+    def _check_memory(self, what: str, needed: int, other_fix: str = "add memory") -> None:
+        if needed > self._memory_bytes:
+            granted = f"the site grants {format_bytes(self._memory_bytes)}"
             raise _too_small(
-                f"{what} at least {_bytes(needed)} of memory, and {granted}; {self.memory_fix}, or add memory"
+                f"{what} at least {_bytes(needed)} of memory, and {granted}; {self._memory_fix}, or {other_fix}"
             )
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from agent.drivers.system.state_files import BY_UMASK, open_replacement
 from agent.foundation.errors import Malformed
-from agent.workers.aggregation.parameter_files import Parameters, check_finite, parse, write
+from agent.workers.aggregation.parameter_files import Parameters, check_finite, read, write
 
 KEPT = 2
 """Number of rounds whose tensors are kept, so that a repeated attempt starts from the same ones."""
@@ -24,7 +24,8 @@ class KeptTensors:
         if not kept:
             return None
         try:
-            found = parse(self._path(max(kept)).read_bytes())
+            with self._path(max(kept)).open("rb") as file:
+                found = read(file.fileno())
             check_finite(found)
         except Malformed:
             return None  # damaged by a crash, or of a diverged round: treated as missing

@@ -1,3 +1,4 @@
+import mmap
 import os
 from collections.abc import Sequence
 from dataclasses import replace
@@ -23,10 +24,12 @@ from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation.aggregation import AggregationWorker
 from agent.workers.aggregation.blockwise import blocks, make_range
 from agent.workers.aggregation.joined_ranges import JoinedRanges
-from agent.workers.aggregation.parameter_files import Parameters, Stored, head_of, parse, write
-from agent.workers.aggregation.rule import Rule
+from agent.workers.aggregation.outer_optimizer import MOMENTUM, state_outline
+from agent.workers.aggregation.parameter_files import Parameters, Stored, head_of, parse, read, write
+from agent.workers.aggregation.rule import Buffers, Rule
 from agent.workers.aggregation.rules.float_mean import FloatMean
 from agent.workers.aggregation.rules.mean import Mean
+from agent.workers.aggregation.rules.nesterov import Nesterov
 from agent.workers.aggregation.updates import InvalidUpdates, Updates
 from tests.unit.workers.stored_parameters import JOB, made, mean_of, result_of, stored
 
@@ -325,3 +328,28 @@ def test_the_worker_takes_late_updates_and_an_outer_step(files: Files) -> None:
     worker.answer(IncludeUpdate(2), [base])
     worker.answer(FinishMean(), [files.open("out2"), files.open("left2"), files.open("left")])
     assert flat(files.read("out2")) == pytest.approx([11.35])
+
+
+def test_the_last_block_of_8_billion_parameters_gets_its_outer_step(tmp_path: Path) -> None:
+    like = Parameters("r/8", {"w": np.broadcast_to(np.float32(0), (8_030_000_000,))})
+
+    def sparse(name: str, outline: Parameters, last: float) -> Stored:
+        head, size = head_of(outline)
+        with (tmp_path / name).open("w+b") as file:
+            file.write(head)
+            file.seek(size - 4, os.SEEK_CUR)
+            file.write(np.float32(last).tobytes())
+            file.flush()
+            assert read(file.fileno()).values[-1] == last
+            return parse(memoryview(mmap.mmap(file.fileno(), 0)))
+
+    job, base = replace(JOB, outer="nesterov", outer_momentum=0.5), sparse("base", like, 1)
+    updates = Updates(base)
+    updates.include(sparse("first", like, 2), 1)
+    updates.include(sparse("second", like, 4), 1)
+    state = sparse("state", state_outline(like, [MOMENTUM]), 0)
+    chunks = -(-len(base.content) // CHUNK_BYTES)
+    (at,) = blocks(like, range(chunks - 1, chunks))
+    out = np.empty(at.stop - at.start, np.float32)
+    Nesterov(Mean(updates, job), base, None, state).aggregate(at, out, Buffers())
+    assert (out[-1], state.values[-1]) == (1 + 2 + 0.5 * 2, 2)

@@ -1,5 +1,7 @@
 """Files as Hugging Face publishes them, loaded into models of other people."""
 
+from pathlib import Path
+
 import pytest
 import torch
 from safetensors.torch import save
@@ -70,3 +72,27 @@ def test_what_does_not_fit_is_named(changes, share, told) -> None:
 def test_a_file_of_another_model_is_refused_with_some_of_its_names() -> None:
     with pytest.raises(AttemptFailed, match=r"neither in the base.*the base has conv1\.kernel"):
         load({"conv1.kernel": torch.ones(3)})
+
+
+def test_a_large_base_is_used_in_place_and_no_model_changes_it_for_the_next(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("agent.logic.training.safetensors_header.OLDER_FILE_BYTES_MAX", 100)
+    words = torch.arange(20.0).reshape(5, 4)
+    (path := tmp_path / "base").write_bytes(content := save(PUBLISHED | {"words.weight": words}))
+    with path.open("rb") as file:
+        base = BaseModel(memoryview(content), descriptor=file.fileno())
+
+    def is_in_file(tensor) -> bool:
+        lines = [line for line in Path("/proc/self/maps").read_text().splitlines() if line.endswith(str(path))]
+        places = [[int(end, 16) for end in line.split()[0].split("-")] for line in lines]
+        return any(start <= tensor.data_ptr() < end for start, end in places)
+
+    for _ in range(2):
+        base.load(model := Model(), SHARE)
+        encoder = model.encoder
+        assert torch.equal(encoder.out.weight, words)
+        assert encoder.out.weight is encoder.words.weight
+        assert is_in_file(encoder.words.weight)
+        assert not encoder.words.weight.requires_grad
+        assert encoder.norm.weight.tolist() == [3.0] * 4, "another type is converted"
+        encoder.words.weight += 1
+    assert path.read_bytes() == content
