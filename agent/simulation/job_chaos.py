@@ -12,8 +12,9 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from agent.logic.federation.state.job_register_transitions import EPOCH_JUMP
-from agent.simulation.job_site import JobScenario
+from agent.simulation.job_site import JobScenario, SharedData
 from agent.simulation.job_world import simulate
+from agent.wire.catalog_documents import ROUNDS_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,9 +81,27 @@ def scenario_of(seed: int) -> JobScenario:
     return replace(scenario, sites=max(sites, 8), regions=rng.randint(1, 3), local_rounds_max=rng.choice((0, 2)))
 
 
-def live(seed: int) -> JobSeedResult:
+def shared_scenario_of(seed: int) -> JobScenario:
+    """The faults of ``seed``, for a job with a shared dataset."""
+    rng, scenario = Random(f"shared data {seed}"), scenario_of(seed)  # noqa: S311 - reproducible on purpose
+    count, samples = rng.choice((1, 2, 5, 40)), rng.choice((10, 500, 2000))
+    is_timed = rng.random() < 0.5  # noqa: PLR2004 - a share
+    data = SharedData(
+        shards=(*(rng.randint(1, 1 + 2 * samples // count) for _ in range(count)), 0),
+        passes=rng.choice((0, 1, 3)),
+        round_steps=0 if is_timed else rng.choice((5, 20)),
+        round_seconds=rng.choice((1.0, 4.0)) if is_timed else 0.0,
+        fetch_s=rng.choice((0.01, 0.3)),
+        takes_all=rng.random() < 0.2,  # noqa: PLR2004 - a share
+    )
+    rounds = ROUNDS_MAX if data.passes else scenario.rounds
+    scenario = replace(scenario, regions=0, local_rounds_max=0, correction="none", patience_s=1500.0)
+    return replace(scenario, shared=data, rounds=rounds)
+
+
+def live(seed: int, *, is_shared: bool = False) -> JobSeedResult:
     """Run one seed to its end and check it."""
-    scenario = scenario_of(seed)
+    scenario = shared_scenario_of(seed) if is_shared else scenario_of(seed)
     report = simulate(seed, scenario)
     rosters = [choice.value.roster for choice in report.evidence.chosen]
     counted = max((len(rows) for rows in report.evidence.histories.values()), default=0)
@@ -123,13 +142,14 @@ def add_arguments(parser: ArgumentParser) -> None:
     """Declare what ``run`` reads."""
     parser.add_argument("--seed", type=int, default=1, help="first seed")
     parser.add_argument("--runs", type=int, default=10, help="how many seeds, from the first on")
+    parser.add_argument("--shared", action="store_true", help="let the jobs train on a shared dataset")
 
 
 def run(args: Namespace) -> int:
     """``python -m agent.simulation chaos``: 0 if every seed's job kept every rule and ended."""
     endings = []
     for seed in range(args.seed, args.seed + args.runs):
-        ending = live(seed)
+        ending = live(seed, is_shared=args.shared)
         endings.append(ending)
         sys.stdout.write(
             f"seed {seed}: {'WRONG' if ending.broken else 'ok'} rounds={ending.rounds} "

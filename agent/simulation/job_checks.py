@@ -8,7 +8,7 @@ updates that were named, each commit fenced by its epoch and made safe before it
 
 import json
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -28,6 +28,8 @@ ASKS_PER_SECOND_MAX = 30
 """Calls of one kind from one site to another: far above any need, far below what an endless loop makes."""
 EFFECTS_AT_ONCE_MAX = 200
 """Effects of one site at one instant, besides a few for each other site."""
+Sample = tuple[int, int, int]
+"""An epoch, a shard, and a position in it."""
 
 
 def named(data: bytes) -> Digest:
@@ -170,6 +172,19 @@ class JobRecording:
     """The region, if this is not the evidence of the whole job."""
     regions: dict[str, "JobRecording"] = field(default_factory=dict)
     """Evidence of the whole job's regions."""
+    shards: tuple[int, ...] = ()
+    """The sizes of the shards of the job's shared dataset."""
+    passes: int = 0
+    used: dict[Digest, tuple[Sample, ...]] = field(default_factory=dict)
+    """The samples of each update, as its trainer has counted them."""
+    tokens: dict[Digest, int] = field(default_factory=dict)
+    """The same for its tokens."""
+    voided: set[tuple[int, int]] = field(default_factory=set)
+    """(site, round) of each update that an aggregator has declared void."""
+    fetched_shards: Counter[int] = field(default_factory=Counter)
+    """By site."""
+    attempts: list[tuple[int, int, float, float]] = field(default_factory=list)
+    """Site and round of each attempt on a shared dataset, its wait for shards, and its time of training."""
 
 
 def violations(evidence: JobRecording) -> list[str]:
@@ -179,6 +194,7 @@ def violations(evidence: JobRecording) -> list[str]:
         *_one_history(evidence),
         *_counting(evidence),
         *_sampled(evidence),
+        *_each_sample_once(evidence),
         *_best(evidence),
         *_stopped(evidence),
         *_sites_agree(evidence),
@@ -358,6 +374,27 @@ def _sampled(evidence: JobRecording) -> Iterator[str]:
             yield f"round {number} counts {on_time} sites, not {evidence.sites_per_round}"
 
 
+def _each_sample_once(evidence: JobRecording) -> Iterator[str]:
+    """Check by the trainers' own counts that the committed updates have no sample twice, and in the end lack none."""
+    if not evidence.shards or not evidence.chosen:
+        return
+    rounds = chain(evidence)[0].values()
+    entries = [entry for _, content in rounds for entry in content.entries]
+    times = Counter(sample for entry in entries for sample in evidence.used[entry.update])
+    if twice := [sample for sample, count in times.items() if count > 1]:
+        yield f"{len(twice)} samples were counted twice, such as {min(twice)}"
+    for epoch, shard, position in times:
+        if position >= evidence.shards[shard] or epoch >= (evidence.passes or math.inf):
+            yield f"sample {position} of shard {shard} in epoch {epoch} is none of the job's"
+    last = max(evidence.chosen, key=lambda choice: choice.ballot).value
+    due = evidence.passes * sum(evidence.shards)
+    if last.state in ("exporting", "finished") and last.round < evidence.rounds and len(times) < due:
+        yield f"the job has ended after {len(times)} of {due} samples"
+    tokens = sum(evidence.tokens[entry.update] for entry in entries)
+    if (last.totals.samples, last.totals.tokens) != (times.total(), tokens):
+        yield f"the job state has {last.totals}, but the trainers count {times.total()} samples and {tokens} tokens"
+
+
 def _scores(evidence: JobRecording) -> dict[int, tuple[float, float]]:
     """The mean score of each round's result and its held-out rows, as far as the next round tells it."""
     scores: dict[int, tuple[float, float]] = {}
@@ -393,7 +430,13 @@ def _contest(evidence: JobRecording, scores: Mapping[int, tuple[float, float]]) 
 
 
 def last_round(evidence: JobRecording) -> int:
-    """The round after which the job has to stop, by the scores that were committed so far."""
+    """The round after which the job has to stop, by the samples and scores that were committed so far."""
+    if evidence.passes:
+        missing = evidence.passes * sum(evidence.shards)
+        for number, (_, content) in sorted(chain(evidence)[0].items()):
+            missing -= sum(len(evidence.used[entry.update]) for entry in content.entries)
+            if missing <= 0:
+                return number
     for number, best, is_compared in _contest(evidence, _scores(evidence) if evidence.patience else {}):
         if is_compared and number - best >= evidence.patience:
             return number + 1
@@ -515,7 +558,10 @@ def _of_region(evidence: JobRecording, number: int, entry: Contribution, made_fo
 
 def _made(evidence: JobRecording, number: int, content: Contributions, before: Contributions | None) -> Iterator[str]:
     """Check that a round's result is the mean of what it counted."""
-    weighed = [(e.update, weight_of(e.samples, number - (e.round or number)), e.started_from) for e in content.entries]
+    weighed = [
+        (e.update, weight_of(evidence.tokens.get(e.update, e.samples), number - (e.round or number)), e.started_from)
+        for e in content.entries
+    ]
     mean = mean_of(content.base, weighed, None if before is None else before.carried)
     is_empty = evidence.is_secure and not content.entries
     if evidence.evaluate_only or is_empty:
@@ -603,8 +649,10 @@ def _handed_over(evidence: JobRecording) -> Iterator[str]:
 def _dropped(evidence: JobRecording) -> Iterator[str]:
     begun = {(c.value.round + 1, c.value.parameters) for c in evidence.chosen if c.value.above}
     for drop in evidence.dropped:
+        # Its region may have begun the round anew.
         others = {base for round_, base in begun if round_ == drop.round} - {drop.base}
-        if drop.read < drop.round and not others:  # else its region had begun the round anew
+        is_useless = others or (drop.site, drop.round) in evidence.voided
+        if drop.read < drop.round and not is_useless:
             yield (
                 f"site {drop.site} dropped its update for round {drop.round} when it had read "
                 f"{drop.read} committed rounds"

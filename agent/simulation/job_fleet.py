@@ -22,7 +22,7 @@ from agent.logic.bundles.code_bundle import RECIPE, CodeBundle, SourceFile
 from agent.logic.election.committee_reconfiguration import CommitteeRoster
 from agent.logic.election.committee_selection import CommitteeCandidate, choose_committee
 from agent.logic.federation.job_state_machine import Restored
-from agent.logic.federation.rounds.participant import Update
+from agent.logic.federation.rounds.participant import WORK_KEY, Update, UpdateWork
 from agent.logic.federation.standby import RECOVERY_KEY, RecoveryState
 from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.events import JobEffect, JobEvent
@@ -112,6 +112,8 @@ class Fleet:
         self.evidence = JobRecording(committee, rounds, scenario.staleness_max, carries(self.job))
         self.evidence.sites_per_round = scenario.sites_per_round
         self.evidence.patience, self.evidence.evaluate_only = (self.job.patience, self.job.evaluate_only)
+        if scenario.shared:
+            self.evidence.shards, self.evidence.passes = scenario.shared.shards, scenario.shared.passes
         self.books = {JOB: self.evidence}
         """Evidence of the whole job, and of each region."""
         self.committees = {JOB: committee}
@@ -224,6 +226,9 @@ class Fleet:
             parts = parts_named(self.evidence.blobs[digest]) if digest in site.blobs else ()
             metrics = tuple((name, number) for name, number in json.loads(row["metrics"]))
             update = Update(row["round"], row["base"], digest, row["samples"], metrics, parts)
+            if row := site.disk.get("meta", {}).get((WORK_KEY + job,), {}):
+                trained_on = unpack(UpdateWork, row["value"])
+                update = replace(update, spans=trained_on.spans, work=trained_on.work)
         last = None if value is None else unpack(JobValue, value)
         named = {row["round"]: row["contributions"] for row in site.rows("rounds", job)}
         counted = read_back(
@@ -517,6 +522,8 @@ class Fleet:
                 self._effects.work(site, effect)
             case job_events.Evaluate() | job_events.Check():
                 self._effects.evaluate(site, effect)
+            case job_events.ReadShardSizes() | job_events.PrefetchShards():
+                self._effects.use_shards(site, effect)
             case job_events.CountRows(_, cycle):
                 self.later(site, self.network.now + 0.1, self._effects.new_rows(site, cycle))
             case job_events.Finished(job):
@@ -621,6 +628,9 @@ def _simulated_job(
     )
     if scenario.has_code:
         job = replace(job, recipe=RECIPE, code=named(CODE), base=named(BASE))
+    if data := scenario.shared:
+        job = replace(job, dataset="shared:simulated", shared_data=named(b"index"), batch=data.batch)
+        job = replace(job, passes=data.passes, round_steps=data.round_steps, round_seconds=data.round_seconds)
     if scenario.secure_sum:
         job = replace(job, privacy=Privacy(secure_sum=True), region_sites_min=3)
     return job

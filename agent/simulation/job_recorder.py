@@ -7,6 +7,7 @@ from typing import Any
 
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
+from agent.logic.federation.rounds.participant import Participant
 from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.events import JobEffect
 from agent.logic.federation.state.job_register_transitions import ENDED, JobValue, decode
@@ -57,6 +58,10 @@ class JobRecorder:
         self.log(site, " ".join([type(effect).__name__ for effect in effects]))
         for effect in effects:
             self._see(site, effect)
+        participant = None if site.machine is None else site.machine.participant
+        update = participant and participant.update
+        if update and isinstance(participant, Participant) and participant.leases.void == update.digest:
+            self._fleet.evidence.voided.add((site.index, update.round))
 
     def _see(self, site: JobSite, effect: JobEffect) -> None:
         match effect:

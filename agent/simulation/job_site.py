@@ -31,6 +31,24 @@ few survivors; other survivors once the sum is open, after all sites were restar
 
 
 @dataclass(frozen=True, slots=True)
+class SharedData:
+    """A job's shared dataset, and how the sites train on it."""
+
+    shards: tuple[int, ...]
+    """The samples to train on in each shard."""
+    passes: int = 0
+    round_steps: int = 0
+    round_seconds: float = 0.0
+    batch: int = 4
+    speeds: tuple[float, ...] = (40.0, 40.0, 80.0, 10.0)
+    """Samples a second, for the sites in turn."""
+    fetch_s: float = 0.3
+    """Time to fetch a shard."""
+    takes_all: bool = False
+    """The job's code takes a round's samples at once, and cannot be stopped in time."""
+
+
+@dataclass(frozen=True, slots=True)
 class JobScenario:
     """Size, duration and faults of a run."""
 
@@ -105,6 +123,7 @@ class JobScenario:
     """A model with a clearly lower score than its start is held back. Scores are random, so that is common."""
     lie: Lie = ""
     """A job whose aggregator lies may fail, or never end."""
+    shared: SharedData | None = None
 
 
 @dataclass(slots=True)

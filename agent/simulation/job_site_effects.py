@@ -2,6 +2,7 @@
 
 from ast import literal_eval
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from hashlib import sha512
 from itertools import count
 
@@ -11,6 +12,7 @@ from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.events import JobEvent, Metrics, Work
 from agent.logic.training.update_ranges import parts_of
 from agent.simulation.job_checks import carried_of, mean_of, metrics_of, named
+from agent.simulation.job_shared_data import SimulatedShards
 from agent.simulation.job_site import FleetAccess, JobSite
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import Summand, UpdateParts
@@ -182,6 +184,7 @@ class SimulatedEffects:
         self._update_of: dict[Digest, Digest] = {}
         """The update of each part."""
         self._link_free_at: dict[int, float] = {}
+        self._shards = fleet.scenario.shared and SimulatedShards(fleet, fleet.scenario.shared)
 
     def hold(self, site: JobSite, digest: Digest, data: bytes) -> None:
         """The blob is on the disk of ``site``."""
@@ -243,11 +246,18 @@ class SimulatedEffects:
             event = job_events.BlobLoaded(digest, self._fleet.evidence.blobs[digest])
         self._fleet.later(site, self._fleet.network.now + 0.001, event)
 
+    def use_shards(self, site: JobSite, effect: job_events.ReadShardSizes | job_events.PrefetchShards) -> None:
+        """Read the index of the job's shared dataset, or fetch some of its shards."""
+        assert self._shards is not None, "only a job with a shared dataset asks for that"
+        if isinstance(effect, job_events.PrefetchShards):
+            self._shards.prefetch(site, effect)
+        else:
+            self._shards.read_sizes(site, fails=self.fails(self._fleet.scenario.fetch_failure))
+
     def train(self, site: JobSite, effect: job_events.Train) -> None:
         """Train for a random time; the attempt may fail, or make an update that spoils every mean."""
-        takes_s = self._fleet.rng.expovariate(1 / self._fleet.scenario.train_mean_s)
-        if self._fleet.rng.random() < 0.03:  # noqa: PLR2004 - now and then a straggler
-            takes_s *= 10
+        attempt = self._shards and self._shards.train(site, effect)
+        takes_s = attempt.takes_s if attempt else self._training_s()
         boot = site.boot_epoch
         has_failed = self.fails(self._fleet.scenario.attempt_failure)
         has_failed = self._is_wrong_start(site, effect) or has_failed
@@ -270,6 +280,9 @@ class SimulatedEffects:
             digest, samples = named(data), self._fleet.rng.randint(1, 1000)
             if is_same:
                 samples = 1 + site.index
+            if attempt:
+                samples, evidence = len(attempt.used), self._fleet.evidence
+                evidence.used[digest], evidence.tokens[digest] = attempt.used, attempt.work.amount
             self._update_of.update(dict.fromkeys(parts, digest))
             origin = (site.id, effect.round, effect.base, samples)
             self._fleet.books[effect.job.id].updates[digest] = origin
@@ -285,9 +298,14 @@ class SimulatedEffects:
                 trained = job_events.Trained(
                     effect.round, effect.base, digest, samples, metrics, parts, key=data if is_secure else b""
                 )
+                trained = replace(trained, spans=attempt.spans, work=attempt.work) if attempt else trained
                 self._fleet.feed(site, trained, effect.job.id)
 
         self.after(takes_s, site, end)
+
+    def _training_s(self) -> float:
+        takes_s = self._fleet.rng.expovariate(1 / self._fleet.scenario.train_mean_s)
+        return takes_s * 10 if self._fleet.rng.random() < 0.03 else takes_s  # noqa: PLR2004 - now and then a straggler
 
     def new_rows(self, _site: JobSite, cycle: int) -> job_events.RowsCounted:
         """Count the rows of a standing job: a site has a new one half of the time."""
