@@ -158,7 +158,7 @@ def test_code_and_its_children_get_what_nccl_needs_and_reach_nothing_outside():
         (site.folder / "job").mkdir()
         (site.folder / "job/ways_out.py").write_text(WAYS_OUT)
         (site.folder / "job/main.py").write_text(MODEL + AS_NCCL.replace("PLACES", repr(places)))
-        keys = 'name = "j"\ncode = "main.py"\ndataset = "rows"\nrounds = 1\nsites_min = 1\nprocesses = 2\n'
+        keys = 'name = "j"\ncode = "."\ndataset = "rows"\nrounds = 1\nsites_min = 1\nprocesses = 2\n'
         (site.folder / "job/job.toml").write_text(keys)
         job = site.json("job", "submit", str(site.folder / "job/job.toml"))["id"]
         wait_for(lambda: has_finished(site.get(f"/1/jobs/{job}")), 120.0, "the job ends", [site])
