@@ -53,11 +53,6 @@ class CodeSection(Struct):
     `training.gpu`, each gets its own GPU, starting at that number. More than 1 needs network namespaces, see
     docs/compliance/approvals.md."""
 
-    @property
-    def reader_memory_bytes(self) -> int:
-        """The limit of a process that reads a dataset without training a model."""
-        return (self.memory_mib or MEMORY_MIB_LEAST) << 20
-
     nccl: bool = setting(False, DELEGATED, is_live=True, stricter=is_turned_off)
     """Let these processes exchange tensors with NCCL, directly between their GPUs. They still reach only each other.
     Needs mount namespaces too, see docs/operate/gpus.md."""
@@ -65,6 +60,11 @@ class CodeSection(Struct):
     compile: bool = setting(False, DELEGATED, is_live=True, stricter=is_turned_off)
     """Let the code start this machine's programs, as `torch.compile` does with its compilers. They run in the same
     sandbox and share the limits above. Jobs with `epsilon` never may."""
+
+    @property
+    def reader_memory_bytes(self) -> int:
+        """The limit of a process that reads a dataset without training a model."""
+        return (self.memory_mib or MEMORY_MIB_LEAST) << 20
 
 
 class LauncherSection(Struct):

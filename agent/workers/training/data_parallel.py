@@ -2,10 +2,6 @@
 
 All processes have the same model, data and order of samples. Each computes a part of every batch, and the gradients are
 added up before the step. BatchNorm is given mean and variance of the whole batch, not of the part.
-
-What the processes exchange goes through the CPU (gloo), also between GPUs. NCCL does not start without a Unix datagram
-socket (``src/proxy.cc``, ``ncclProxyInit``), and keeps files in ``/dev/shm``. The sandbox allows neither: such a socket
-reaches services outside the processes' network by their path, for example the system's log.
 """
 
 import sys
@@ -17,6 +13,9 @@ from typing import Any
 import torch
 from torch import Tensor, distributed, nn
 from torch.nn.modules.batchnorm import _BatchNorm
+
+from agent.workers.training.site_permissions import PERMISSIONS
+from agent.workers.training.torch_distributed_setup import start_group
 
 PART_ROWS_MIN = 2
 """Of smaller batches each process computes the whole, because some layers fail with a single row."""
@@ -37,7 +36,9 @@ class Processes:
             yield
             return
         layers = [module for module in model.modules() if isinstance(module, _BatchNorm)]
-        distributed.init_process_group("gloo")
+        if not distributed.is_initialized():
+            # A launcher's open network allows NCCL, but does not promise that it is set up.
+            start_group(may_use_nccl=PERMISSIONS.has_private_network)
         try:
             for layer in layers:
                 layer.forward = partial(self._normalise, layer, layer.forward)  # type: ignore[method-assign]
@@ -117,7 +118,7 @@ def _note(layer: _BatchNorm, mean: Tensor, variance: Tensor) -> None:
 
 def _sum(tensor: Tensor) -> Tensor:
     """Return the sum over all processes."""
-    found = tensor.detach().cpu().clone()
+    found = tensor.detach().to(tensor.device if "nccl" in distributed.get_backend_config() else "cpu", copy=True)
     distributed.all_reduce(found)
     return found.to(tensor.device)
 

@@ -21,6 +21,8 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 from torch.utils.weak import WeakIdKeyDictionary
 
+from agent.workers.training.sharded_tensors import is_sharded
+
 MOVED = "an optimizer of an earlier round now trains this round's model; see run.keep in docs/train/your-code.md"
 
 
@@ -69,7 +71,9 @@ class EarlierModels:
         self._gradients = {id(parameter): _mark(parameter.grad) for parameter in earlier if parameter.grad is not None}
         for parameter in earlier:
             if parameter.requires_grad:
-                hooks.enter_context(parameter.register_hook(partial(self._note_gradient, id(parameter))))
+                # FSDP computes the gradient of a shard outside of autograd, and then calls only the first kind of hook.
+                add = parameter.register_post_accumulate_grad_hook if is_sharded(parameter) else parameter.register_hook
+                hooks.enter_context(add(partial(self._note_gradient, id(parameter))))
         hooks.enter_context(register_optimizer_step_pre_hook(partial(self._before_step, model)))
 
     def _note_gradient(self, parameter_id: int, _gradient: Tensor) -> None:

@@ -7,6 +7,8 @@ from torch import nn
 
 from agent.workers.aggregation.parameter_files import Parameters
 from agent.workers.training.default_loop import device_of
+from agent.workers.training.parallel_model import is_placed
+from agent.workers.training.sharded_tensors import reshard
 from agent.workers.training.state_dicts import fill, personal_of, set_parameters
 
 
@@ -29,12 +31,13 @@ class KeptModel:
 
     @contextmanager
     def borrowed(self) -> Iterator[None]:
-        """Restore the device and each layer's mode after the block."""
+        """Restore each layer's mode after the block, and the device unless the block has parallelized the model."""
         modes, device = [(layer, layer.training) for layer in self.model.modules()], device_of(self.model)
         try:
             yield
         finally:
             for layer, is_training in modes:
                 layer.training = is_training
-            if device_of(self.model) != device:
+            reshard(self.model)
+            if device_of(self.model) != device and not is_placed(self.model):
                 self.model.to(device)

@@ -14,6 +14,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from agent.drivers.system.compiler_lookup import find_missing_tools
 from agent.logic.training.code_report_filter import NO_COMPILER
+from agent.workers.training.sharded_tensors import has_shards, reshard
 from agent.workers.training.site_permissions import PERMISSIONS
 from agent.workers.training.torch_distributed_setup import connect, count_processes
 
@@ -59,6 +60,7 @@ def parallelize(
         earlier, wrapper = vars(model)[_PREPARED]
         if earlier != options:
             raise ValueError(f"run.parallelize was called with {earlier} before; give it the same options each time")
+        reshard(model)
         return model if wrapper is None else wrapper
     if shard:
         _refuse_scalars(model)
@@ -77,6 +79,19 @@ def parallelize(
             wrapper = Replicated(model.to(device), find_unused_parameters=find_unused_parameters)
     vars(model)[_PREPARED] = options, wrapper  # not by ``setattr``, which would make the wrapper a submodule
     return model if wrapper is None else wrapper
+
+
+def is_placed(model: nn.Module) -> bool:
+    """Whether the job's code has spread the model over the processes, so that it must stay where it is."""
+    return _PREPARED in vars(model) or has_shards(model)
+
+
+def fits_whole(model: nn.Module, device: torch.device) -> bool:
+    """Whether the device can evaluate the unsharded model: half of a GPU's free memory stays for the activations."""
+    if device.type != "cuda":
+        return True
+    size = sum(tensor.nbytes for tensor in (*model.parameters(), *model.buffers()))
+    return 2 * size <= torch.cuda.mem_get_info(device)[0]
 
 
 def find_blocks(model: nn.Module) -> list[nn.Module]:

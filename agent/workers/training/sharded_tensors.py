@@ -90,6 +90,15 @@ def gather(tensor: Tensor) -> Tensor | None:
         return whole
 
 
+def as_first_says(model: nn.Module, *, is_true: bool) -> bool:
+    """Return the first process's answer to a question about a sharded model, whose whole tensors only it has seen."""
+    if not has_shards(model):
+        return is_true
+    answer = torch.tensor([int(is_true)], device=exchange_device())
+    distributed.broadcast(answer, 0)
+    return bool(answer.item())
+
+
 def _own_region(tensor: "DTensor") -> list[list[int]] | None:
     """Return start and end of this process's part in each dimension.
 

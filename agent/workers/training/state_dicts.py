@@ -25,7 +25,7 @@ from agent.logic.training.parameter_header import TIED
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.parameter_files import Floats, Parameters, check_finite, check_like, head_of
 from agent.workers.training.mapped_tensors import PIECE_VALUES
-from agent.workers.training.sharded_tensors import copy_into, gather
+from agent.workers.training.sharded_tensors import as_first_says, copy_into, gather
 
 HALF_TYPES = (torch.bfloat16, torch.float16)
 
@@ -90,8 +90,9 @@ def trained_state(model: nn.Module, start: Parameters, share: Sequence[str]) -> 
 def update_of(model: nn.Module, start: Parameters, share: Sequence[str]) -> Parameters:
     """Return in memory what ``write_state`` writes of a model that was trained from ``start``."""
     tensors = {
-        name: np.concatenate([*_pieces(name, tensor, start)]).reshape(tensor.shape)
+        name: np.concatenate([*_pieces(name, whole, start)]).reshape(tensor.shape)
         for name, tensor in trained_state(model, start, share).items()
+        if (whole := gather(tensor)) is not None
     }
     return Parameters(start.label, tensors)
 
@@ -150,7 +151,12 @@ def fill(model: nn.Module, parameters: Parameters) -> None:
 def holds(model: nn.Module, parameters: Parameters) -> bool:
     """Whether ``fill`` would change nothing."""
     state = model.state_dict()
-    return all((_as_float32(name, state[name]) == tensor).all() for name, tensor in parameters.tensors.items())
+    differing = [
+        name
+        for name, tensor in parameters.tensors.items()
+        if (whole := gather(state[name])) is not None and not (_as_float32(name, whole) == tensor).all()
+    ]
+    return as_first_says(model, is_true=not differing)
 
 
 def freeze_statistics(model: nn.Module, share: Sequence[str]) -> None:

@@ -70,12 +70,12 @@ def connect() -> None:
         start_group()
 
 
-def start_group() -> None:
+def start_group(*, may_use_nccl: bool = True) -> None:
     """Make the default process group; all processes must call this together.
 
     Tensors on GPUs go through NCCL if the site allows it and each process has a GPU of its own. The rest uses gloo.
     """
-    if not PERMISSIONS.has_nccl:
+    if not (may_use_nccl and PERMISSIONS.has_nccl):
         distributed.init_process_group("gloo")
         return
     store, rank, processes = next(distributed.rendezvous("env://"))

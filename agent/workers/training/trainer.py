@@ -7,6 +7,7 @@ A job's own code may do anything in this process. So the control process checks 
 (``agent.drivers.training.trainer_client``).
 """
 
+import gc
 import json
 import mmap
 import os
@@ -20,7 +21,7 @@ from typing import Any
 
 import numpy as np
 import torch
-from torch import nn
+from torch import distributed, nn
 from torch.nn.parameter import is_lazy
 
 from agent.drivers.datasets.data_format_detection import PATH
@@ -111,11 +112,13 @@ from agent.workers.training.moved_classes import move_classes
 from agent.workers.training.naming.preprocessing import Preprocessing
 from agent.workers.training.naming.row_tables import Sample, column_of, kept_rows, made_up_sample, real_sample
 from agent.workers.training.naming.synthetic_data import check_same, image_size, made_up_inputs, made_up_table, specs_of
+from agent.workers.training.parallel_model import fits_whole, is_placed
 from agent.workers.training.private_steps import PrivateSteps
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.optional import RecipeTrainer, RecipeTraining
 from agent.workers.training.run import Run, SingleProcessRun
 from agent.workers.training.seeding import seed_everything, seed_secretly
+from agent.workers.training.sharded_tensors import as_first_says
 from agent.workers.training.shared_samples import SharedData
 from agent.workers.training.start_parameters import start_from
 from agent.workers.training.state_dicts import (
@@ -572,14 +575,23 @@ class Trainer:
         """As ``_model``; a job that keeps its model builds it only once, and gets the values copied into it."""
         job, rounds = self._prepared_job(), self._local_rounds()
         if rounds.kept is None and not rounds.keeps_model:
+            if self._rank.processes > 1 and distributed.is_initialized():
+                gc.collect()  # the last round's model was sharded, and so is in reference cycles
             return self._model(parameters, before)
         if rounds.kept is None:
-            model = self._model(parameters, before=0).to(self._device(None))
+            model = self._model(parameters, before=0)
+            if not self._leaves_placement_to_code:
+                model.to(self._device(None))
             rounds.kept = KeptModel(model, parameters.label, self._share)
             if not job.evaluate_only:
                 freeze_statistics(model.train(), self._share)
         rounds.kept.load(parameters, self._personal.newest(before))
         return rounds.kept.model
+
+    @property
+    def _leaves_placement_to_code(self) -> bool:
+        """With several processes, a model may fit into the GPUs only once ``run.parallelize`` has sharded it."""
+        return self._rank.processes > 1 and self._loaded_code().takes_run
 
     def _build(self, table: ColumnTable | None, *, is_other: bool = False) -> nn.Module:
         """``is_other``: as for ``made_up_table``."""
@@ -723,11 +735,15 @@ class Trainer:
         code, kept = self._loaded_code(), self._local_rounds().kept
         if self._tables is None:
             raise UsageError("this trainer was given no data")
-        if kept is not None and model is kept.model:
-            with kept.borrowed():
-                return self._compute_metrics(model.eval(), round_, run)
-        device = self._device(None if self._has_predict or code.takes_run else code.function("evaluate"))
-        return self._compute_metrics(model.eval().to(device), round_, run)
+        is_kept, own = kept is not None and model is kept.model, code.function("evaluate")
+        device = self._device(None if self._has_predict or code.takes_run else own)
+        if self._leaves_placement_to_code:
+            can_place = own is not None and not self._has_predict and asks_for(own, RUN)
+            is_moved = not (can_place or is_placed(model)) and fits_whole(model, device)
+        else:
+            is_moved = not is_kept
+        with kept.borrowed() if kept is not None and is_kept else nullcontext():
+            return self._compute_metrics(model.eval().to(device) if is_moved else model.eval(), round_, run)
 
     def _compute_metrics(self, model: nn.Module, round_: int, run: Run | None) -> EvaluateReply:
         code, (_, held_out) = self._loaded_code(), self._loaded
@@ -876,7 +892,8 @@ class Trainer:
 
 def _has_changed(model: nn.Module, start: Parameters, share: Sequence[str]) -> bool:
     now = update_of(model, start, share).tensors
-    return not all(name in start.tensors and np.array_equal(now[name], start.tensors[name]) for name in now)
+    is_same = all(name in start.tensors and np.array_equal(now[name], start.tensors[name]) for name in now)
+    return not as_first_says(model, is_true=is_same)
 
 
 def _explain_classes(table: ColumnTable, declared: Sequence[str]) -> None:

@@ -7,6 +7,8 @@ import asyncio
 import json
 import os
 import socket
+import subprocess
+import sys
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -58,7 +60,7 @@ def reached(places):
     return [name for name, way in ways.items() if works(way)]
 
 def datagram():
-    return socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    return socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
 
 def works(way):
     try:
@@ -78,7 +80,7 @@ from torch import distributed
 def as_nccl(rank):
     assert [*psutil.net_if_addrs()] == ["lo"]
     assert open("/proc/sys/kernel/random/boot_id").read() and os.listdir("/sys/class")
-    own = ways_out.datagram()
+    own = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     own.bind(f"\\0tmp/nccl-socket-{rank}")
     descriptor, path = tempfile.mkstemp(prefix=f"nccl-{rank}-", dir="/dev/shm")
     os.posix_fallocate(descriptor, 0, 4 << 20)
@@ -133,7 +135,7 @@ def listen_outside(stack, site):
     listener = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
     listener.bind(packets)
     listener.listen()
-    shared = Path(f"/dev/shm/atoll-test-{os.getpid()}")  # noqa: S108 - the machine's, which the code must not see
+    shared = Path(f"/dev/shm/atoll-test-{os.getpid()}")
     shared.touch()
     stack.callback(shared.unlink)
     return {
@@ -165,12 +167,11 @@ def test_code_and_its_children_get_what_nccl_needs_and_reach_nothing_outside():
         log = site.json("job", "logs", job)["log"]
         assert log.count("reached: [] []") == log.count("may leave the group: False") == 2, log
 
-        outside = {"__name__": "outside"}
-        exec(WAYS_OUT, outside)  # noqa: S102 - the same attempts without a sandbox, to show that they can succeed
-        assert len([way for way in outside["reached"](places) if not way.startswith("descriptor")]) == 10
+        unconfined = subprocess.check_output([sys.executable, site.folder / "job/ways_out.py", json.dumps(places)])
+        assert len([way for way in json.loads(unconfined) if not way.startswith("descriptor")]) == 10
 
         findings = json.loads(site.cli("doctor", "--json", ok=False).stdout)["checks"]
-        evidence = {finding["name"]: finding["evidence"] for finding in findings if finding["ok"]}
+        evidence = {finding["check"]: finding["evidence"] for finding in findings if finding["ok"]}
         assert "NCCL" in evidence["training processes"]
         assert "g++" in evidence["compilers"]
 
