@@ -1,0 +1,131 @@
+"""Jobs with the recipe causal-lm at real sites and in real trainers, from the job file to an application's request."""
+
+import json
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+
+import httpx
+import peft
+import pytest
+import torch
+import transformers
+from daemon_cluster import ROOT, Daemon, has_finished, scratch, that_met, wait_for
+from preloaded import preloaded
+from safetensors.torch import load_file
+
+from tests.unit.workers.tiny_bases import tiny_base
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
+SCRIPT = (str(ROOT / "tests/process/with_transformers.py"),)
+JOB = 'name = "lm"\nrecipe = "causal-lm"\nseed = 1\n'
+SYSTEM = {"role": "system", "content": "Write a ticket."}
+QUESTION = [SYSTEM, {"role": "user", "content": "Parcel 47 to Oslo was crushed."}]
+
+
+@pytest.fixture(scope="module")
+def folder() -> Iterator:
+    with scratch() as made:
+        (made / "chats").mkdir()
+        subprocess.run([sys.executable, ROOT / "examples/chats/make_data.py", made / "chats"], check=True)
+        tiny_base(made / "tiny", "llama")
+        yield made
+
+
+@pytest.fixture(scope="module")
+def sites(folder) -> Iterator[list[Daemon]]:
+    lines = (folder / "chats/chats.jsonl").read_text().splitlines(keepends=True)
+
+    def bind(site: Daemon) -> None:
+        (file := site.folder / "chats.jsonl").write_text("".join(lines[site.name == "rome" : 40 : 2]))
+        site.configure(f'[datasets.chats]\npath = "{file}"\ncode = "signers"\n')
+        site.script = SCRIPT
+
+    with that_met({"berlin": "DE", "rome": "IT"}, bind) as met:
+        yield met
+
+
+def atoll(*words):
+    return preloaded(for_sites=True).run([*SCRIPT, *map(str, words)], "", "", 1500)
+
+
+def train_and_serve(sites, folder, keys):
+    """Return the job and the folder of its result for transformers."""
+    first, second = sites
+    (folder / "job.toml").write_text(JOB + keys)
+    submitted = atoll("job", "submit", folder / "job.toml", "--json", "--config", first.config)
+    assert submitted.returncode == 0, submitted.stderr
+    path = f"/1/jobs/{json.loads(submitted.stdout)['id']}"
+    wait_for(lambda: has_finished(second.get(path)), 1500, "the job ends", sites)
+    job = second.get(path)
+    second.cli("job", "result", job["id"], "--out", str(folder / job["id"]), timeout_s=600)
+    wait_for(lambda: first.model(*job["published"].split(":"))["state"] == "ready", 300, "it is served", sites)
+    return job, folder / job["id"] / "fine-tuned"
+
+
+def ask(site, path, **body):
+    body |= {"temperature": 0, "max_tokens": 8}
+    return httpx.post(f"http://{site.http}/v1/{path}", json=body, timeout=120).raise_for_status().json()["choices"][0]
+
+
+def test_lora_on_each_sites_own_chats_is_served_and_loads_in_peft(sites, folder):
+    keys = 'dataset = "chats"\nbase = "tiny"\nrounds = 3\nbatch = 4\nlearning_rate = 0.01\npublish = "tuned"\n'
+    job, result = train_and_serve(sites, folder, f"{keys}[causal_lm]\nlora_rank = 8")
+    assert job["final"]["loss"] < job["rounds_done"][0]["loss"]
+    base = transformers.AutoModelForCausalLM.from_pretrained(folder / "tiny")
+    tokenizer = transformers.AutoTokenizer.from_pretrained(result)
+    prompt = tokenizer.apply_chat_template(QUESTION, add_generation_prompt=True, return_tensors="pt")
+    untrained = base(**prompt).logits
+    merged = transformers.AutoModelForCausalLM.from_pretrained(result)(**prompt).logits
+    adapted = peft.PeftModel.from_pretrained(base, result / "adapter")(**prompt).logits
+    torch.testing.assert_close(merged, adapted, rtol=0, atol=1e-3)
+    assert (merged - untrained).abs().max() > 0.1
+    answer = ask(sites[0], "chat/completions", model="tuned", messages=QUESTION)["message"]["content"]
+    assert answer[0] == tokenizer.decode(merged[0, -1].argmax()) == "#"
+
+
+@pytest.mark.prove
+def test_a_model_from_a_configuration_learns_a_shared_text_and_completes_it(sites, folder):
+    shutil.copytree(folder / "tiny", folder / "configuration", ignore=shutil.ignore_patterns("*.safetensors"))
+    (folder / "texts").mkdir()
+    (folder / "texts/a.jsonl").write_text("".join(f'{{"text": "{n}: the sea is blue"}}\n' for n in range(1000)))
+    sites[0].cli("dataset", "push", str(folder / "texts"), "--name", "texts")
+    keys = 'dataset = "shared:texts"\nbase = "configuration"\nepochs = 2\nbatch = 8\nlearning_rate = 0.01\n'
+    keys += 'outer = "none"\nround_steps = 40\npublish = "sea"\n[causal_lm]\nfrom_scratch = true\n'
+    (folder / "job.toml").write_text(f'{JOB}{keys}text_column = "body"')
+    assert "and has text" in atoll("job", "submit", folder / "job.toml", "--config", sites[0].config).stderr
+    _, result = train_and_serve(sites, folder, keys)
+    assert ask(sites[0], "completions", model="sea", prompt="512: the sea")["text"] == " is blue"
+    generate = transformers.pipeline("text-generation", result)
+    assert generate("512: the sea", do_sample=False)[0]["generated_text"] == "512: the sea is blue"
+
+
+@pytest.mark.prove
+def test_smollm2_learns_to_write_tickets_from_shared_chats(sites, folder):
+    sites[0].cli("dataset", "push", str(folder / "chats"), "--name", "chats")
+    keys = 'dataset = "shared:chats"\nbase = "hf:HuggingFaceTB/SmolLM2-135M-Instruct"\nepochs = 2\nbatch = 2\n'
+    keys += 'round_steps = 10\nlearning_rate = 5e-4\npublish = "tickets"\n[causal_lm]\nlora_rank = 16'
+    train_and_serve(sites, folder, keys)
+    answer = ask(sites[0], "chat/completions", model="tickets", messages=QUESTION)
+    assert (answer["message"]["content"], answer["finish_reason"]) == ("#47 Oslo damaged", "stop")
+
+
+@pytest.mark.prove
+@pytest.mark.parametrize("rank", [0, 4], ids=["full", "lora"])
+def test_ddp_and_fsdp_give_the_weights_of_one_process(folder, rank):
+    """A batch of three gives the processes unequal numbers of micro-batches."""
+    keys = 'dataset = "chats"\nbase = "tiny"\nrounds = 2\nround_steps = 3\nbatch = 3\nlearning_rate = 0.003\n'
+    table = f'publish = "tuned"\n[causal_lm]\nlora_rank = {rank}\nmicro_batch_tokens = 1\n'
+    found = []
+    for number, (above, below) in enumerate([("", ""), ("processes = 2\n", ""), ("processes = 2\n", "fsdp = true")]):
+        (folder / "job.toml").write_text(JOB + keys + above + table + below)
+        out, data = folder / f"tried-{rank}-{number}", folder / "chats/chats.jsonl"
+        options = "--sites", 1, "--json", "--out", out, "--config", folder / "absent.toml"
+        done = atoll("job", "try", folder / "job.toml", "--data", data, *options)
+        assert done.returncode == 0, done.stdout + done.stderr
+        found.append((load_file(out / "final.safetensors"), json.loads(done.stdout)["rounds"][-1]["metrics"]))
+    (alone, metrics), *others = found
+    for weights, of_several in others:
+        torch.testing.assert_close(weights, alone, rtol=0, atol=2e-4)
+        assert of_several == pytest.approx(metrics, rel=1e-3)

@@ -1,0 +1,60 @@
+"""A copy of examples/pretrain runs its story, and the samples that its training code has logged are counted.
+
+Outside ``make prove`` it is too short to judge the losses.
+"""
+
+import json
+import subprocess
+import sys
+import zlib
+from collections import Counter
+
+import numpy as np
+import pytest
+from daemon_cluster import ROOT
+from example_copies import copy_examples
+
+from tests.effort import PROVES
+
+
+def steps_by_round(log):
+    """Return a site's last attempt at each round."""
+    rounds = {}
+    for step in (json.loads(line) for line in log.read_text().splitlines() if line.startswith('{"round"')):
+        earlier = rounds.get(step["round"], [])
+        rounds[step["round"]] = [*earlier, step] if earlier and earlier[-1]["step"] + 1 == step["step"] else [step]
+    return rounds
+
+
+@pytest.mark.process
+@pytest.mark.timeout(1800)
+def test_four_unequal_sites_use_each_sample_once_in_an_epoch(tmp_path):
+    forked, logs = copy_examples(tmp_path, "pretrain"), tmp_path / "logs"
+    with (tmp_path / "local_fleet.py").open("a") as local_fleet:
+        local_fleet.write(f"ATOLL = {str(with_transformers(forked))!r}\n")
+    command = [forked, tmp_path / "pretrain/run.py", "--logs", logs, *(() if PROVES else ("--short",))]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    sys.stdout.write(done.stdout)
+    assert done.returncode == 0, done.stderr[-4000:]
+
+    rounds = json.loads((logs / "job.json").read_text())["rounds_done"]
+    logged = {log.stem: steps_by_round(log) for log in logs.glob("*.log")}
+    rows, used = np.load(logs / "corpus/train/tokens.npy").astype(np.int32), Counter()
+    for committed in rounds:
+        for update in committed["counted"]:
+            steps = logged[update["name"]][committed["round"]]
+            assert sum(len(step["samples"]) for step in steps) == update["samples"]
+            assert all(zlib.crc32(rows[step["samples"]].tobytes()) == step["crc32"] for step in steps)
+            used.update(sample for step in steps for sample in step["samples"])
+    assert used == dict.fromkeys(range(len(rows)), 2), "the job has two epochs"
+    assert len({committed["epoch"] for committed in rounds}) > 1, "another aggregator has taken over"
+    assert len({update["name"] for committed in rounds for update in committed["counted"]}) == 4
+
+
+def with_transformers(atoll):
+    """Return a copy of the program whose sites load transformers before they fork trainers."""
+    script = atoll.with_name("atoll-with-transformers")
+    preload = f'[ "$1" = run ] && set -- {ROOT}/tests/process/with_transformers.py "$@"\nexec '
+    script.write_text(atoll.read_text().replace("exec ", preload))
+    script.chmod(0o755)
+    return script
