@@ -51,6 +51,8 @@ class Lease(Struct):
     """Time since the round's first sites got their leases."""
     void: OptionalDigest = b""
     """An update of the site for this round that cannot count, because another site has some of its samples."""
+    passes: Annotated[float, Range(0.0, 1e12)] = 0.0
+    """The passes over the dataset that all sites together are expected to make in this round."""
 
 
 class Work(Struct):

@@ -619,7 +619,14 @@ class EffectRunner:
             def train(pay: Pay) -> Awaitable[TrainingResult]:
                 data, length = self._required_data(the_job), self.length_of(the_job)
                 assigned = RoundAssignment(
-                    effect.spans, effect.step, effect.seconds, effect.quota, length.rounds, length.passes
+                    effect.spans,
+                    effect.step,
+                    effect.seconds,
+                    effect.quota,
+                    length.rounds,
+                    length.passes,
+                    effect.passes_done,
+                    effect.passes_planned,
                 )
                 return self._trainers.train(
                     the_job,

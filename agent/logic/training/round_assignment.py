@@ -23,6 +23,8 @@ class RoundAssignment(Struct):
     quota: int = 0
     rounds: int = 0
     passes: int = 0
+    passes_done: float = 0.0
+    passes_planned: float = 0.0
 
     def added_to(self, request: TrainRequest, waited_s: float) -> TrainRequest:
         """Return the complete request. A wait for shards shortens a timed round, so that other sites need not wait."""
@@ -35,6 +37,8 @@ class RoundAssignment(Struct):
             quota=self.quota,
             rounds=self.rounds,
             passes=self.passes,
+            passes_done=self.passes_done,
+            passes_planned=self.passes_planned,
         )
 
     def check_used(self, used: tuple[Span, ...]) -> None:

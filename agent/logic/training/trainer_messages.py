@@ -267,6 +267,8 @@ class TrainRequest(Struct):
     """The job's present length, which an extension may have raised; 0: as in ``PrepareRequest.job``."""
     passes_done: Annotated[float, Range(0.0, 1e12)] = omitted(0.0)
     """Passes over the shared dataset that earlier rounds have made; 1.5 is the middle of the second."""
+    passes_planned: Annotated[float, Range(0.0, 1e12)] = omitted(0.0)
+    """Those that all sites together are expected to make in this round."""
 
 
 class ShardRequest(Struct):

@@ -75,6 +75,11 @@ class SharedSource:
         self._samples, self._load, self._division = samples, load, division
         self.steps = -(-samples.total // division.size)
 
+    @property
+    def share_used(self) -> float:
+        """The share of the site's samples that are used."""
+        return self._samples.used / max(1, self._samples.total)
+
     def take(self) -> Batch | None:
         """See ``BatchSource``."""
         rows, epoch = min(self._division.size, self._samples.remaining), self._samples.epoch

@@ -74,7 +74,7 @@ class RoundSteps:
         self.iterations: dict[int, Iteration] = {}
         """The open passes over iterables, by the ``id`` of their owners."""
         self.rounds, self._passes = request.rounds or job.rounds, request.passes or job.passes
-        self._passes_done = request.passes_done
+        self._passes_done, self._passes_planned = request.passes_done, request.passes_planned
         self._share = 0.0
         """Of this round; all processes have the same."""
         self.drawn = 0
@@ -92,11 +92,12 @@ class RoundSteps:
 
     @property
     def progress(self) -> float:
-        """The share of the job that is done. This round is expected to use as many samples as the mean earlier one."""
-        rounds_done = self.round - 1 + min(1.0, self._share)
-        share = rounds_done / self.rounds
-        if self._passes and self.round > 1:
-            share = max(share, self._passes_done * rounds_done / (self.round - 1) / self._passes)
+        """The share of the job that is done: of its rounds or of its passes, whichever is larger."""
+        of_round = min(1.0, self._share)
+        share = (self.round - 1 + of_round) / self.rounds
+        if self._passes:
+            planned = min(self._passes_planned, self._passes - self._passes_done)
+            share = max(share, (self._passes_done + of_round * planned) / self._passes)
         return min(1.0, share)
 
     @property
@@ -187,10 +188,11 @@ class RoundSteps:
         return self.drawn > 0 and self._share >= 1.0
 
     def _share_done(self, source: BatchSource) -> float | None:
+        used = source.share_used if isinstance(source, SharedSource) else 0.0  # the job's last round may be short
         if self._seconds:
-            return (time.monotonic() - self._began_at) / self._seconds
+            return max(used, (time.monotonic() - self._began_at) / self._seconds)
         steps = self._job.round_steps or source.steps
-        return self.drawn / steps if steps else None
+        return max(used, self.drawn / steps) if steps else None
 
     def _estimate_work(self) -> Work:
         """The other processes are not asked, because each reports its progress at other steps."""

@@ -322,7 +322,9 @@ class Participant:
             seconds, quota = self._length.begin(round_, spans)
             self.leases.training = Lease(round_, spans)
             train = Train(self._job, round_, base, carried, whole_round, spans, value.totals.steps, seconds, quota)
-            self._outbox.emit(replace(train, passes_done=value.totals.passes))
+            self._outbox.emit(
+                replace(train, passes_done=value.totals.passes, passes_planned=self.leases.passes_planned)
+            )
         elif missing is not None and self._awaiting != missing:
             self._awaiting = missing
             self._activity = "fetching parameters"

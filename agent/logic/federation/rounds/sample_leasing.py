@@ -69,6 +69,7 @@ class SampleLeasing:
         self._ahead: dict[SiteId, tuple[int, ...]] = {}
         self._untold: dict[SiteId, None] = {}
         self._began_at = NEVER
+        self._passes_planned = 0.0
         self._outbox.emit(ReadShardSizes(self._job))
 
     @property
@@ -210,6 +211,8 @@ class SampleLeasing:
         present = len(self._known & self._cohort.entries.keys())
         awaited = max(0, self._job.sites_min - present)
         wanted = sizes.shares(sizes.wanted(sites, present + awaited), ledger.available, awaited)
+        mean = sum(map(sizes.used, wanted.values())) / len(wanted)
+        self._passes_planned = mean * (present + awaited) / dataset.order.samples
         # The last samples of an epoch go to the sites that deliver, so that a site which never does holds none back.
         for has_missed in (False, True):
             ledger.lease(self._round, {site: wanted[site] for site in sites if (site in self._missed) == has_missed})
@@ -236,7 +239,8 @@ class SampleLeasing:
         if not spans and site not in self._void:
             return None
         late_s = max(0.0, now - self._began_at)
-        return Lease(self._round, spans, self._ahead.get(site, ()), late_s, self._void.get(site, b""))
+        ahead, void = self._ahead.get(site, ()), self._void.get(site, b"")
+        return Lease(self._round, spans, ahead, late_s, void, self._passes_planned)
 
     def tell(self, now: float, notify: Callable[[SiteId], None]) -> None:
         """Call ``notify`` for the sites that have not been sent their leases."""

@@ -32,6 +32,8 @@ class SiteLeases:
         """The aggregator's epoch and the round of ``_newest``."""
         self.round_began_at = -NEVER
         """When the sites of that round got their first leases."""
+        self.passes_planned = 0.0
+        """``Lease.passes`` of that round."""
         self.training: Lease | None = None
         """The lease that the trainer uses."""
         self.void: Digest | None = None
@@ -45,7 +47,7 @@ class SiteLeases:
             return
         self.void = Digest(lease.void) if lease.void else self.void
         before, self._newest, self._given_at = self._newest, lease, (epoch, lease.round)
-        self.round_began_at = now - lease.late_s
+        self.round_began_at, self.passes_planned = now - lease.late_s, lease.passes
         if lease.spans and (before is None or _shards(before) != _shards(lease)):
             self._outbox.emit(PrefetchShards(self._job, _shards(lease)))
         self._changed(now)

@@ -434,6 +434,8 @@ class Train(Struct):
     """How many samples of ``spans`` go to code that takes all its samples at once, and so cannot be stopped in time."""
     passes_done: float = 0.0
     """``WorkTotals.passes`` when the round began."""
+    passes_planned: float = 0.0
+    """``Lease.passes``."""
 
 
 class ReadShardSizes(Struct):
