@@ -12,6 +12,7 @@ from random import Random
 from types import MappingProxyType
 
 from agent.foundation.database_write_requests import Delete, Put, Write
+from agent.foundation.disk_space import DISK_IS_FULL, QUOTA_IS_USED
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest, JobId, SiteId, short
 from agent.foundation.signer_interface import Signer
@@ -57,6 +58,8 @@ PREPARING = (NOT_ARRIVED, STILL_READING, STILL_FETCHES)
 """The beginnings of the refusals that end by themselves, once the job's files are here."""
 JOBS_MAX = 10_000
 """Far more jobs than a site trains; bounds the memory that signed jobs can use."""
+NO_ROOM_CHARS_MAX = 300
+"""The refusal must fit into a ``NoticeReply``."""
 MISSED_MAX = 64
 """Calls about unknown jobs that are remembered; a job's document is a few seconds behind such a call."""
 BEHIND = "this site first catches up with the cluster's settings"
@@ -133,6 +136,8 @@ class SiteJobContext:
         """Those of ``SiteJobs``, which is made later."""
         self.notice_refusal: Callable[[Job], str] = lambda _: ""
         """Why a job waits so that the operator can stop it; set by the feature ``privacy``."""
+        self.no_room: dict[Digest, str] = {}
+        """Why files that were submitted with jobs did not fit here, with the figures."""
         self.is_behind = False
         """True while the catalog may have stricter settings than this site runs with."""
 
@@ -188,7 +193,9 @@ class SiteJobContext:
                 job.start: "the parameters that the job starts from",
             }
             what = names.get(missing[0], "the job's packages")
-            reason = self.resting_because or f"{STILL_FETCHES} {what}"
+            no_room = "" if self.is_arriving(missing[0]) else self.no_room.get(missing[0], "")
+            fetching = f"this site has no room for {what}: {no_room}" if no_room else f"{STILL_FETCHES} {what}"
+            reason = self.resting_because or fetching
         reason = reason or ("this site is draining" if self.is_draining else self.resting_because)
         return reason or self._loss_refusal(job) or BEHIND * self.is_behind or self.notice_refusal(job)
 
@@ -700,7 +707,16 @@ class SiteJobs:
 
     def blob(self, event: JobEvent, now: float) -> list[JobEffect]:
         """Give a blob's event to all jobs; ended ones may need the blob for their history."""
+        if isinstance(event, job_events.BlobFailed):
+            self._note_room(event)
         return [effect for job in list(self.machines) for effect in self.step(job, event, now)]
+
+    def _note_room(self, failed: job_events.BlobFailed) -> None:
+        """Remember if a job's file found no room, and forget the files of jobs that are gone."""
+        needed = {digest for machine in self.machines.values() for digest in self.needed(machine.job)}
+        is_for_room = failed.reason.startswith((DISK_IS_FULL, QUOTA_IS_USED))
+        reasons = self._context.no_room | {failed.digest: failed.reason[:NO_ROOM_CHARS_MAX] * is_for_room}
+        self._context.no_room = {digest: reason for digest, reason in reasons.items() if digest in needed}
 
     def replied(self, event: job_events.Replied, now: float) -> list[JobEffect] | None:
         """Give a job the reply to its call; None if no job made that call."""

@@ -125,14 +125,15 @@ def final_of(site, job, path: Path):
 
 @pytest.fixture(scope="module")
 def sites():
-    with that_met({"hub": "DE", "tower": "DE", "small": "DE"}, binding(small="update_mib = 1")) as running:
+    small = f"update_mib = 1\n[storage]\nblob_bytes_max = {32 << 20}"
+    with that_met({"hub": "DE", "tower": "DE", "small": "DE"}, binding(small=small)) as running:
         yield running
 
 
 @pytest.mark.parametrize("keys", [{"update_bits": 8}, {"ranges": 2}])
 def test_tied_weights_travel_once_and_bfloat16_keeps_small_steps(sites, tmp_path, keys) -> None:
     hub, namespace = sites[0], {}
-    exec(TIED, namespace)  # noqa: S102 - the job's code
+    exec(TIED, namespace)
     model = namespace["Model"]()
     torch.nn.init.zeros_(model.words.weight)
     start = {name: tensor for name, tensor in model.state_dict().items() if name != "head.weight"}
@@ -163,6 +164,15 @@ def test_a_site_that_is_too_small_stays_out_and_says_why(sites) -> None:
     rounds = wait_for(lambda: hub.get(f"/1/jobs/{job_id}")["rounds_done"], 60, "the others train", sites)
     hub.cli("job", "cancel", job_id)
     assert {update["name"] for update in rounds[0]["counted"]} == {"hub", "tower"}
+
+
+def test_a_site_without_room_for_the_base_says_so(sites) -> None:
+    hub = sites[0]
+    save_file({"words.weight": torch.rand(2048, 256), "unused": torch.rand(1 << 23)}, hub.folder / "base.safetensors")
+    job_id = hub.json("job", "submit", job_file(hub, TIED, base="base.safetensors", share=["drift"], sites_min=3))["id"]
+    told = "no room for the fixed part of the job's model: the quota for blobs is used up; 34.0 MiB more are needed"
+    wait_for(lambda: told in hub.cli("job", "show", job_id).stdout, 90, "the reason is shown", sites)
+    hub.cli("job", "cancel", job_id)
 
 
 @contextlib.contextmanager
