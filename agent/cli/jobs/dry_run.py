@@ -8,8 +8,9 @@ import asyncio
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,8 @@ from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.cli.jobs.code_recipes import lost_classes
+from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes
+from agent.cli.jobs.dry_run_dataset import DryRunDataset
 from agent.cli.jobs.dry_run_simulation import DryRunRound, JobDryRun, SiteFailed
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import listed, note_on, number
@@ -32,6 +34,7 @@ from agent.cli.jobs.submit import FILE_BYTES_MAX
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
+from agent.drivers.datasets.sharding.format_interface import ShardingOptions
 from agent.drivers.system.extras import require
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.installed_packages import version_of
@@ -43,11 +46,14 @@ from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import caveat_warnings
 from agent.logic.bundles.missing_packages import lacking
 from agent.logic.bundles.notation import parse_notation
+from agent.logic.datasets.index import DatasetIndex
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.federation.state.job_register_transitions import blob_digest
 from agent.logic.federation.state.metric_averaging import measured
+from agent.logic.training.shard_selection import shared_data_of, validation_positions
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
+from agent.wire.training_work import NO_WORK, WorkTotals
 
 PRINTED_CHARS_MAX = 20_000
 """If the code has printed more, only the end is shown."""
@@ -113,7 +119,10 @@ def try_job(args: argparse.Namespace) -> int:
         prepared_start(spec, file, lambda: admin_client(args)) as start,
         prepared_base(spec, file, code) as (packed, base),
         locked_wheels(needs, wheels_folder(spec, file)) as wheels,
+        _shared_dataset(spec, args) as shared,
     ):
+        if shared is not None and packed is not None and (recipe := find_code_recipe(spec)):
+            recipe.check_dataset(spec, packed, shared.contents)
         if start is not None:
             match_start(start, packed, base, lambda: admin_client(args))
         bundle = packed and replace(packed, wheels=wheels.lock)
@@ -127,7 +136,20 @@ def try_job(args: argparse.Namespace) -> int:
         replaced = _replaced(args, spec, raw, has_predict=code is not None and code.has_predict)
         job = replace(job, contract=replaced.contract)
         base_path, start_path = base.path if base else None, start.path if start else None
-        return asyncio.run(_try(job, bundle, base_path, wheels, sample, args, start_path, replaced))
+        sample = sample if shared is None else shared_data_of(job)
+        return asyncio.run(_try(job, bundle, base_path, wheels, sample, args, start_path, replaced, shared))
+
+
+@contextmanager
+def _shared_dataset(spec: JobSpec, args: argparse.Namespace) -> Iterator[DryRunDataset | None]:
+    """Cut ``--data`` into shards if the job names a shared dataset."""
+    if not spec.shared_name:
+        yield None
+        return
+    if flag := next((name for name in ("query", "decimal", "dates") if getattr(args, name)), ""):
+        raise UsageError(f"--{flag} is not for a shared dataset", mend="leave it out")
+    with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
+        yield DryRunDataset(args.data, ShardingOptions(), Path(scratch))
 
 
 def _replaced(args: argparse.Namespace, spec: JobSpec, raw: dict[str, Any], *, has_predict: bool) -> ReplacedVersion:
@@ -148,11 +170,12 @@ async def _try(
     args: argparse.Namespace,
     start: Path | None,
     replaced: ReplacedVersion,
+    shared: DryRunDataset | None,
 ) -> int:
     results = _Results(replaced, bundle is not None and bundle.is_detector)
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
         trial = JobDryRun(
-            job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start, 0 if args.gpu else -1
+            job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start, 0 if args.gpu else -1, shared
         )
         try:
             await _train(trial, results, job, getattr(args, "on_round", lambda *_: None), as_json=args.json)
@@ -169,7 +192,7 @@ async def _try(
                 _copy_results(trial, args.out)
         except SiteFailed as failed:
             _show_printed(trial, failed.site)
-            problems = [] if bundle is None else column_problems(await read_columns(sample), bundle)
+            problems = [] if bundle is None or shared else column_problems(await read_columns(sample), bundle)
             reason = str(failed.error).removesuffix(LOGS)
             raise UsageError(
                 f"the job fails at site {failed.site + 1} of {args.sites}", why="\n".join([reason, *problems])
@@ -177,8 +200,10 @@ async def _try(
         finally:
             await trial.close()
         if bundle is not None:
+            results.problems += unnamed_packages(bundle)
+        if bundle is not None and shared is None:  # all sites have the columns of a shared dataset
             columns = await read_columns(sample)
-            results.problems += [*unnamed_packages(bundle), *column_problems(columns, bundle)]
+            results.problems += column_problems(columns, bundle)
             if hint := time_series_hint(columns, bundle):
                 print(f"atoll: {hint}", file=sys.stderr)
         _conclude(trial, job, results, args)
@@ -191,22 +216,41 @@ async def _train(
     """``on_round`` draws the progress bar of ``agent.client``."""
     on_round(0, job.rounds, "")
     results.samples = [*await trial.samples()]
-    if not as_json and job.evaluate_only:
-        print(f"{len(results.samples)} sites evaluate on their held-out samples")
-    elif not as_json:
-        units = "persons" if job.privacy.group_column else "samples"
-        print(f"{len(results.samples)} sites train on {', '.join(map(str, results.samples))} {units}")
-        if sampled := _sampling(job.sites_per_round, len(results.samples)):
-            print(sampled)
-        if too_few := _too_few_sites(job, len(results.samples)):
-            print(too_few)
+    if not as_json:
+        print(*filter(None, _describe_sites(job, results.samples, trial.index)), sep="\n")
     async for tried in trial.rounds():
         results.rounds.append(tried)
         on_round(tried.round, job.rounds, listed(dict([*measured(tried.metrics).items()][:1])))
         if not as_json:
             _show_round(tried, is_first=len(results.rounds) == 1)
+    if trial.index is not None:
+        results.samples = [_count_used(results.rounds, site) for site in range(len(results.samples))]
     if trial.means and not as_json:
         print(note_on([*trial.means]))
+    if job.is_split and results.rounds[-1].totals != NO_WORK and not as_json:
+        print(_describe_work(results.rounds[-1].totals))
+
+
+def _describe_sites(job: Job, samples: list[int], index: DatasetIndex | None) -> list[str]:
+    """Say what the sites train and evaluate on; some lines may be empty."""
+    sites, units = len(samples), "persons" if job.privacy.group_column else "samples"
+    held_out = 0 if index is None else sum(map(len, validation_positions(index, job).values()))
+    if job.evaluate_only:
+        return [f"{sites} sites evaluate on {f'the same {held_out:,}' if held_out else 'their'} held-out samples"]
+    data = f"train on {', '.join(map(str, samples))} {units}"
+    if index is not None:
+        data = f"share {index.samples('train'):,} samples, and evaluate on the same {held_out:,} others"
+    return [f"{sites} sites {data}", _sampling(job.sites_per_round, sites), _too_few_sites(job, sites)]
+
+
+def _count_used(rounds: list[DryRunRound], site: int) -> int:
+    return sum(dict(zip(tried.sites, tried.samples, strict=True)).get(site, 0) for tried in rounds)
+
+
+def _describe_work(totals: WorkTotals) -> str:
+    counts = {"steps": totals.steps, "samples": totals.samples, "tokens": totals.tokens}
+    passes = [f"{totals.passes:.3g} epochs"] if totals.passes else []
+    return f"trained: {', '.join([*(f'{count:,} {unit}' for unit, count in counts.items() if count), *passes])}"
 
 
 async def _compare_without_noise(trial: JobDryRun, results: _Results, job: Job, *, as_json: bool) -> None:
@@ -331,6 +375,7 @@ def _conclude(trial: JobDryRun, job: Job, results: _Results, args: argparse.Name
                         "metrics": measured(tried.metrics),
                         "took_s": tried.took_s,
                         "sites": [site + 1 for site in tried.sites],
+                        **({"samples": tried.samples, "totals": asdict(tried.totals)} if job.is_split else {}),
                     }
                     for tried in results.rounds
                 ],
@@ -342,7 +387,7 @@ def _conclude(trial: JobDryRun, job: Job, results: _Results, args: argparse.Name
             }
         )
         return
-    if len(results.rounds) < job.rounds:
+    if len(results.rounds) < job.rounds and not trial.is_complete:
         print(f"stopped early after round {len(results.rounds)} of {job.rounds} (patience = {job.patience})")
     if best is not None:
         criterion = _describe_criterion(job.best, [name for name, _ in best.all_metrics])

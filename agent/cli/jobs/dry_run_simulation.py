@@ -12,6 +12,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
+from agent.cli.jobs.dry_run_dataset import DryRunDataset
+from agent.cli.jobs.dry_run_rounds import DryRunRounds, site_id, weights_of
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
 from agent.drivers.hardware.detect import read_psutil
 from agent.drivers.hardware.sysfs_facts import read_facts
@@ -19,7 +21,7 @@ from agent.drivers.training.aggregation_process import Aggregated, WeightedUpdat
 from agent.drivers.training.model_limits import DERIVED_LIMITS
 from agent.drivers.training.processes import Exported, Trainers
 from agent.drivers.training.trainer_client import JobFiles
-from agent.foundation.ids import Digest, JobId, SiteId
+from agent.foundation.ids import Digest, JobId
 from agent.logic.bundles.answer_checks import checked_together
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.process_limits import PROCESSES_MAX
@@ -34,6 +36,7 @@ from agent.logic.training.built_in_metrics import CountsPool, metrics_from
 from agent.logic.training.trainer_messages import AttemptFailed, LocalData, Metrics
 from agent.wire.catalog_documents import NO_PRIVACY, Job
 from agent.wire.data_report import DataReport
+from agent.wire.training_work import NO_WORK, WorkTotals
 
 T = TypeVar("T")
 NO_DIGEST = Digest(b"")
@@ -49,6 +52,10 @@ class DryRunRound:
     took_s: float
     sites: tuple[int, ...] = ()
     """The sites that have trained, from 0."""
+    samples: tuple[int, ...] = ()
+    """Those that each of ``sites`` has trained on."""
+    totals: WorkTotals = NO_WORK
+    """The work of all rounds so far."""
 
 
 class SiteFailed(Exception):
@@ -74,11 +81,12 @@ class JobDryRun:
         folder: Path,
         start: Path | None = None,
         gpu: int = -1,
+        shared: DryRunDataset | None = None,
     ) -> None:
         """``code``: None if the job names a recipe. ``base``: the fixed part of the model. ``folder``: for all files.
 
         ``wheels``: the packages that the code brings. ``start``: the first parameters; None: random ones.
-        ``gpu``: as ``training.gpu``, for all sites.
+        ``gpu``: as ``training.gpu``, for all sites. ``shared``: the data, if the job names a shared dataset.
         """
         self._jobs = [replace(job, id=JobId(f"site-{number + 1}")) for number in range(sites)]
         sample = replace(sample, holds_out_persons=bool(job.privacy.group_column))
@@ -95,6 +103,10 @@ class JobDryRun:
             is_trial=True,
             gpu=gpu,
         )
+        self._trainers.shard_folders.source = shared
+        self.index = None if shared is None else shared.contents
+        self.is_complete = False
+        """Whether the job has ended because its passes over a shared dataset are done."""
         # With epsilon each site has a second trainer (``_evaluating``), which must not push out the first.
         self._evaluators = (
             Trainers(jobs_dir=folder / "metrics", threads=max(1, cores // sites))
@@ -162,11 +174,11 @@ class JobDryRun:
             began = time.monotonic()
             yield DryRunRound(1, await self._evaluate(first), time.monotonic() - began)
             return
-        now, is_stalled = Aggregated(first, None), False
+        now, is_stalled, plan = Aggregated(first, None), False, self._plan()
         for number in range(1, job.rounds + 1):
             # A cluster learns a round's metrics only at the end of the next one.
             began, is_last = time.monotonic(), is_stalled
-            now = await self._round(number, now)
+            now, samples = await self._round(plan, number, now)
             metrics = await self._evaluate(now.parameters)
             self._keep("final.safetensors", now.parameters)
             is_stalled = has_stalled(job, self.best, number, metrics)
@@ -174,8 +186,9 @@ class JobDryRun:
             if best is not self.best:
                 self.best = best
                 self._keep("best.safetensors", now.parameters)
-            yield DryRunRound(number, metrics, time.monotonic() - began, tuple(self.cohort(number)))
-            if is_last:
+            self.is_complete = plan.is_complete
+            yield DryRunRound(number, metrics, time.monotonic() - began, (*samples,), (*samples.values(),), plan.totals)
+            if is_last or self.is_complete:
                 return
 
     async def without_noise(self, rounds: int) -> Metrics:
@@ -185,32 +198,51 @@ class JobDryRun:
             SiteFailed: training or evaluation failed.
         """
         making = self._trainers.initialise(self._jobs[0], self._data[0], self._code, self._start)
-        now = Aggregated(await self._at(0, making), None)
+        now, plan = Aggregated(await self._at(0, making), None), self._plan()
         for number in range(1, rounds + 1):
-            now = await self._round(number, now, is_noiseless=True)
+            now, _ = await self._round(plan, number, now, is_noiseless=True)
         return await self._evaluate(now.parameters)
 
     def cohort(self, round_: int) -> list[int]:
         """The sites that train in a round, from 0."""
-        sites = {SiteId(b"%d" % number): number for number in range(len(self._jobs))}
+        sites = {site_id(number): number for number in range(len(self._jobs))}
         order = sampling_order(self._job, round_, sites)
         return sorted(sites[site] for site in order[: self._job.sites_per_round or None])
 
-    async def _round(self, number: int, start: Aggregated, *, is_noiseless: bool = False) -> Aggregated:
+    def _plan(self) -> DryRunRounds:
+        return DryRunRounds(self._job, len(self._jobs), self.index)
+
+    async def _round(
+        self, plan: DryRunRounds, number: int, start: Aggregated, *, is_noiseless: bool = False
+    ) -> tuple[Aggregated, dict[int, int]]:
+        """Return the round's result, and the samples of each site that has trained."""
         base, code, trainers = start.parameters, self._code, self._trainers
         state = start.carried if self._jobs[0].correction != "none" else None
+        assigned = plan.assign(number, self.cohort(number))
         updates = await self._everywhere(
             lambda job, data: trainers.train(
-                job, data, number, base, data.part, state, code=code, is_noiseless=is_noiseless
+                job,
+                data,
+                number,
+                base,
+                data.part,
+                state,
+                code=code,
+                is_noiseless=is_noiseless,
+                assigned=assigned[data.part],
             ),
-            self.cohort(number),
+            [*assigned],
         )
         self.update_bytes = updates[0].update.stat().st_size
-        for site in self.cohort(number):
+        for site in assigned:
             trainers.gate.carry_rounding_error(self._jobs[site], number)
-        weighted = [WeightedUpdate(update.update, update.samples) for update in updates]
+        results = dict(zip(assigned, updates, strict=True))
+        plan.commit(results)
+        weighted = [
+            WeightedUpdate(update.update, weight) for update, weight in zip(updates, weights_of(updates), strict=True)
+        ]
         averaging = trainers.aggregation.aggregate(self._jobs[0], number, weighted, base, start.carried)
-        return await self._at(0, averaging)
+        return await self._at(0, averaging), {site: result.samples for site, result in results.items()}
 
     async def _evaluate(self, parameters: Path) -> Metrics:
         found = await self._everywhere(

@@ -28,13 +28,13 @@ FOLDER: Final = "shards"
 class ShardSource(Protocol):
     """What is used of ``agent.drivers.datasets.shard_cache.ShardCache``."""
 
-    async def index(self, digest: Digest) -> DatasetIndex:
+    async def index(self, digest: Digest, /) -> DatasetIndex:
         """Return a dataset's index."""
 
-    def open(self, job: Job, shards: Sequence[int]) -> AbstractAsyncContextManager[dict[int, Path]]:
+    def open(self, job: Job, shards: Sequence[int], /) -> AbstractAsyncContextManager[dict[int, Path]]:
         """Provide the files of these shards until the context ends."""
 
-    def prefetch(self, job: Job, shards: Sequence[int]) -> None:
+    def prefetch(self, job: Job, shards: Sequence[int], /) -> None:
         """Begin to fetch these shards."""
 
 

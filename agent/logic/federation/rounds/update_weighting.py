@@ -74,14 +74,17 @@ class CountedUpdate(Struct):
 
 def weighted_by_work(updates: Sequence[CountedUpdate]) -> tuple[CountedUpdate, ...]:
     """Return the updates of a round, each with its ``amount`` if their work can be compared."""
-    works = [update.offer.work for update in updates]
-    if summed_work(works) is None:
+    if not (amounts := amounts_of([update.offer.work for update in updates])):
         return tuple(updates)
+    return tuple(replace(update, amount=amount) for update, amount in zip(updates, amounts, strict=True))
+
+
+def amounts_of(works: Sequence[Work | None]) -> list[int]:
+    """Return the weights of updates with this work; empty if it cannot be compared."""
+    if summed_work(works) is None:
+        return []
     shift = max(0, sum(work.amount for work in works if work).bit_length() - WEIGHT_BITS)
-    return tuple(
-        replace(update, amount=max(1, work.amount >> shift))
-        for update, work in zip(updates, filter(None, works), strict=True)
-    )
+    return [max(1, work.amount >> shift) for work in works if work]
 
 
 def summed_work(works: Sequence[Work | None]) -> Work | None:
