@@ -36,6 +36,8 @@ class _Leases:
         self._order = SampleOrder(job, [shard.samples * (shard.role == "train") for shard in index.shards])
         self._ledger, self._sizes = SampleLedger(self._order), LeaseSizes(job, self._order)
         self._ledger.open((), job.passes)
+        self.passes_planned = 0.0
+        """What the open round is expected to add to the passes."""
 
     @property
     def is_complete(self) -> bool:
@@ -43,8 +45,9 @@ class _Leases:
 
     def lease(self, round_: int, sites: Sequence[int]) -> dict[int, tuple[Span, ...]]:
         """Return the samples of each site. At the job's end, some sites may get none and are left out."""
-        wanted = self._sizes.wanted([*map(site_id, sites)], len(sites))
-        self._ledger.lease(round_, self._sizes.shares(wanted, self._ledger.available, 0))
+        wanted = self._sizes.shares(self._sizes.wanted([*map(site_id, sites)], len(sites)), self._ledger.available, 0)
+        self.passes_planned = sum(map(self._sizes.used, wanted.values())) / self._order.samples
+        self._ledger.lease(round_, wanted)
         leased = {site: self._ledger.leased(site_id(site), round_)[: max_spans(len(sites))] for site in sites}
         return {site: spans for site, spans in leased.items() if spans}
 
@@ -78,7 +81,8 @@ class DryRunRounds:
 
     def _assignment(self, round_: int, site: int, spans: tuple[Span, ...]) -> RoundAssignment:
         seconds, quota = self._lengths[site].begin(round_, spans)
-        return RoundAssignment(spans, self.totals.steps, seconds, quota, passes_done=self.totals.passes)
+        done, planned = self.totals.passes, 0.0 if self._leases is None else self._leases.passes_planned
+        return RoundAssignment(spans, self.totals.steps, seconds, quota, passes_done=done, passes_planned=planned)
 
     def commit(self, results: Mapping[int, TrainingResult]) -> None:
         """Count the updates of a round, by site."""
