@@ -72,7 +72,12 @@ class ColumnTable(Mapping[str, Column]):
     """
 
     def __init__(
-        self, columns: Mapping[str, Stored], count: int, infos: Iterable[ColumnInfo] = (), skipped: Sequence[str] = ()
+        self,
+        columns: Mapping[str, Stored],
+        count: int,
+        infos: Iterable[ColumnInfo] = (),
+        skipped: Sequence[str] = (),
+        sample_ids: torch.Tensor | None = None,
     ) -> None:
         """``count``: number of rows. ``infos``: what the columns hold. An unclear column is raised when it is used."""
         self._columns: MutableMapping[str, Stored] = {
@@ -86,8 +91,7 @@ class ColumnTable(Mapping[str, Column]):
         """With ``epsilon``: cells that were none of the job's classes, by column; for this site only."""
         self.is_training = False
         """These rows are trained on, so that ``load`` may augment them."""
-        self.sample_ids: torch.Tensor | None = None
-        """Each row's number in a shared dataset; None for a private one."""
+        self._sample_ids = sample_ids
         self.place: Callable[[int], str] = "row {}".format
         """Tells this site's operator where a row is."""
         self.persons: Sequence[str] = ()
@@ -137,19 +141,26 @@ class ColumnTable(Mapping[str, Column]):
         """Return a table of some rows, as if they were held out; it shares no tensor and no ``reads`` with this one."""
         kept = {name: column for name, column in self._columns.items() if name not in without}
         columns = {name: rows_of(column, rows) for name, column in kept.items()}
-        table = ColumnTable(columns, len(rows), self.infos)
-        if self.sample_ids is not None:
-            table.sample_ids = self.sample_ids[torch.as_tensor(rows, dtype=torch.int64)]
-        return table
+        ids = None if self._sample_ids is None else self._sample_ids[torch.as_tensor(rows, dtype=torch.int64)]
+        return ColumnTable(columns, len(rows), self.infos, sample_ids=ids)
 
     def row(self, number: int, count: int = 1) -> "ColumnTable":
         """Return a table of one row, or of ``count`` from there on; it is quick however many columns there are."""
         table = ColumnTable({}, count, self.infos)
         table._columns = _CopiedRows(self._columns, range(number, number + count))
         table.is_training = self.is_training
-        if self.sample_ids is not None:
-            table.sample_ids = self.sample_ids[number : number + count]
+        if self._sample_ids is not None:
+            table._sample_ids = self._sample_ids[number : number + count]
         return table
+
+    @property
+    def sample_ids(self) -> torch.Tensor:
+        """Each row's number in a shared dataset.
+
+        Any other table counts its own rows from 0, so that the same ``load`` takes made-up rows and requests. A part
+        of it counts from 0 again, because with noise the code that gets one row must learn nothing about the others.
+        """
+        return torch.arange(self.count) if self._sample_ids is None else self._sample_ids
 
     @property
     def stored(self) -> Mapping[str, Stored]:

@@ -53,8 +53,8 @@ class SharedTables:
             for name in pieces[0]
         }
         infos = [ColumnInfo(name, column.kind, column.caveat) for name, column in sorted(columns.items())]
-        table = ColumnTable({name: column.values for name, column in columns.items()}, len(sample_ids), infos)
-        table.sample_ids = torch.tensor(sample_ids, dtype=torch.int64)
+        stored = {name: column.values for name, column in columns.items()}
+        table = ColumnTable(stored, len(sample_ids), infos, sample_ids=torch.tensor(sample_ids, dtype=torch.int64))
         table.place = lambda row: f"sample {sample_ids[row]}"
         table.reads = self._reads
         return table
