@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
 from agent.cli.jobs.metrics_formatting import listed, means_in, metrics_of, time_left
-from agent.cli.jobs.status import ENDED, RECONNECT_S, cautions, outcome
+from agent.cli.jobs.status import ENDED, RECONNECT_S, cautions, outcome, read_all_rounds
 from agent.cli.jobs.withheld_metrics import check_not_withheld
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.model_queries import list_rollouts
@@ -50,7 +50,7 @@ class Job:
 
     def status(self) -> dict[str, Any]:
         """Return what ``atoll job show --json`` prints, such as ``state``, ``final``, ``checks`` and ``published``."""
-        return self._admin.get(f"/1/jobs/{self.id}")
+        return read_all_rounds(self._admin, self.id)
 
     def wait(self, timeout_s: float | None = None) -> Self:
         """Show a progress bar until the job has finished and its model is served, or a standing job rests.
@@ -108,6 +108,18 @@ class Job:
     def cancel(self) -> None:
         """Cancel the job permanently, at every site."""
         self._commands.run("job cancel", [self.id], {})
+
+    def pause(self) -> None:
+        """Pause the job at every site, until ``resume``."""
+        self._commands.run("job pause", [self.id], {})
+
+    def resume(self) -> None:
+        """Continue the paused job after its last round."""
+        self._commands.run("job resume", [self.id], {})
+
+    def extend(self, *, rounds: int | None = None, epochs: int | None = None) -> None:
+        """Raise the total of rounds, or of epochs over a shared dataset, while the job runs or is paused."""
+        self._commands.run("job extend", [self.id], {"rounds": rounds, "epochs": epochs})
 
     def _wait_until_served(self, status: JobDetails, published: str, give_up_at: float) -> None:
         """Otherwise the next request could find no model, or get the previous version's answer."""

@@ -10,6 +10,7 @@ from typing import TypeAlias
 from agent.cli.cluster.tables import read_members
 from agent.cli.command_for_client import PUSH
 from agent.cli.jobs.control import cancel_job, pause_job, resume_job
+from agent.cli.jobs.extend import extend_job
 from agent.cli.jobs.result import read_result_options, write_result
 from agent.cli.jobs.submit import SubmitOptions, submit_job
 from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
@@ -62,6 +63,9 @@ OPERATIONS: Mapping[str, Operation] = {
     "jobs.control:cancel": _succeeding(lambda args, caller: cancel_job(args.job, caller).as_json()),
     "jobs.control:pause": _succeeding(lambda args, caller: pause_job(args.job, caller).as_json()),
     "jobs.control:resume": _succeeding(lambda args, caller: resume_job(args.job, caller).as_json()),
+    "jobs.extend:extend": _succeeding(
+        lambda args, caller: extend_job(args.job, args.rounds, args.epochs, caller).as_json()
+    ),
     RESULT: _result,
 }
 """By the function that ``commands.txt`` names."""

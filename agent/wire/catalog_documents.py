@@ -368,11 +368,14 @@ SHARED_PREFIX = "shared:"
 """Begins a job's ``dataset`` if that is a shared one. No site's own dataset can have such a name."""
 
 
+PASSES_MAX = 1000
+
+
 class JobLength(Struct):
     """After how many rounds, and how many passes over its shared dataset, a job ends; 0: not said."""
 
     rounds: Annotated[int, Range(0, ROUNDS_MAX)] = 0
-    passes: Annotated[int, Range(0, 1000)] = 0
+    passes: Annotated[int, Range(0, PASSES_MAX)] = 0
 
     def longest(self, other: "JobLength") -> "JobLength":
         """Return the larger of each number."""
@@ -508,7 +511,7 @@ class Job(Body):
     """Steps that each site trains in a round; 0: ``round_seconds`` or ``epochs`` decides."""
     round_seconds: Annotated[float, Range(0.0, 86_400.0)] = omitted(0.0)
     """For how long each site trains in a round; 0: ``round_steps`` or ``epochs`` decides."""
-    passes: Annotated[int, Range(0, 1000)] = omitted(0)
+    passes: Annotated[int, Range(0, PASSES_MAX)] = omitted(0)
     """The job ends after so many passes over its shared dataset, or after ``rounds``; 0: only after ``rounds``."""
     extension: JobLength = omitted(NO_EXTENSION)
     """The totals that ``atoll job extend`` asks for (``agent.logic.federation.job_extension``); they are no terms."""

@@ -370,7 +370,7 @@ class Applications(Struct):
 class ControlMetrics(Struct):
     """Metrics of the control process, in the Prometheus text format."""
 
-    text: Annotated[str, AtMost(65_536)]
+    text: Annotated[str, AtMost(1 << 20)]
 
 
 class CertificateRenewed(Struct):

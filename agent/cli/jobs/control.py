@@ -75,7 +75,7 @@ def _resumed(job: Job) -> Job:
 
 
 def _change(job_id: str, caller: Caller, wanted: str, changed: Callable[[Job], Job]) -> JobChange:
-    state, job = _find(caller.client, job_id)
+    state, job = find_job(caller.client, job_id)
     if state in ENDED and state != wanted:
         raise UsageError(f"job {job.id} has ended already: it is {state}", mend="atoll job submit starts a new one")
     after = changed(job)
@@ -96,7 +96,7 @@ def _print_change(change: JobChange, *, as_json: bool) -> int:
     return 0
 
 
-def _find(client: AdminClient, name: str) -> tuple[str, Job]:
+def find_job(client: AdminClient, name: str) -> tuple[str, Job]:
     """The job's state at this site, and its document."""
     states = {row.id: row.state for row in JobList.read(client.get("/1/jobs")).jobs}
     job = find_body(client, Job, "job", name)

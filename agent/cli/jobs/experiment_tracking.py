@@ -8,12 +8,14 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.jobs.metrics_formatting import means_in, metrics_of
+from agent.cli.jobs.training_formatting import named_figures
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
 from agent.wire.answers.jobs import JobDetails
 from agent.wire.catalog_documents import Job
 
 JOB_TAG = "atoll.job"
+GROUP = "training/"
 BATCH = 500
 """Metrics in one call; MLflow takes up to 1,000."""
 SETTINGS = (
@@ -42,10 +44,14 @@ Step = tuple[int, float, dict[str, float]]
 
 
 def steps_of(answer: JobDetails) -> Iterator[Step]:
-    """Return the metrics of each round that has any; a metric that is a mean over sites gets a name that says so."""
+    """Return the metrics of each round that has any; a metric that is a mean over sites gets a name that says so.
+
+    The figures of the training are in the ``GROUP``.
+    """
     means = means_in(answer)
     for row in answer.rounds_done:
         found = {f"{name}_mean_over_sites" if name in means else name: value for name, value in metrics_of(row).items()}
+        found = {GROUP + name: value for name, value in named_figures(row.training).items()} | found
         if found:
             yield row.round, row.committed_at or 0.0, found
 
@@ -90,7 +96,7 @@ def _log_run(mlflow: Any, uri: str, answer: JobDetails, job: Job | None) -> None
     for earlier in client.search_runs([experiment], f"tags.`{JOB_TAG}` = '{answer.id}'"):
         if earlier.info.status != "RUNNING":
             return
-        client.delete_run(earlier.info.run_id)  # a command was interrupted
+        client.delete_run(earlier.info.run_id)  # a command was interrupted, or the job was not over
     times_ms: Sequence[int | None] = [round(unix_s * 1000) for _, unix_s, _ in steps] or [None]
     tags = {
         JOB_TAG: answer.id,
@@ -111,9 +117,11 @@ def _log_run(mlflow: Any, uri: str, answer: JobDetails, job: Job | None) -> None
     ]
     for at in range(0, len(metrics), BATCH):
         client.log_batch(run, metrics[at : at + BATCH])
-    client.set_terminated(run, _STATUS.get(answer.state, "FAILED"), times_ms[-1])
+    if answer.state not in ("running", "paused") or answer.repeat:  # else the next call replaces the run
+        client.set_terminated(run, _STATUS.get(answer.state, "FAILED"), times_ms[-1])
 
 
 def _metric_name(name: str) -> str:
     """Make a name that MLflow accepts: it allows few characters, and nothing that looks like a path to elsewhere."""
-    return re.sub(r"[^\w -]", "_", name)
+    group = GROUP if name.startswith(GROUP) else ""
+    return group + re.sub(r"[^\w -]", "_", name.removeprefix(group))

@@ -5,17 +5,20 @@ import errno
 import json
 import shutil
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from itertools import chain
 from pathlib import Path
+from typing import Any
 
 from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
 from agent.cli.jobs.status import read_job
 from agent.cli.jobs.tensorboard_events import event_file
+from agent.cli.jobs.training_formatting import figure_names, named_figures
 from agent.cli.jobs.withheld_metrics import check_not_withheld
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import find_body
@@ -26,7 +29,7 @@ from agent.cli.shared.reporting import reporting_to, show_activity
 from agent.cli.shared.svg_line_chart import Chart, svg
 from agent.drivers.system.state_files import BY_UMASK, open_replacement
 from agent.foundation.errors import AtollError, Busy, NotFound, Unreachable, UsageError
-from agent.wire.answers.jobs import JobDetails, RoundRow
+from agent.wire.answers.jobs import PARAMETERS_HEADER, ROUND_HEADER, JobDetails, RoundRow, SavedCheckpoint
 from agent.wire.catalog_documents import Job
 
 ABOUT = "job.json"
@@ -35,6 +38,9 @@ EVENTS = "events.out.tfevents.0.atoll"
 DRAWN_MAX = 1e100
 """A site may report any number; the chart's axes are computed from their differences."""
 PARTS = {"final.safetensors": "final", "best.safetensors": "best", "model.onnx": "model"}
+CHECKPOINT_FOLDER = "checkpoint"
+CHECKPOINT = "checkpoint.safetensors"
+"""A job that is not over writes to other paths than its result, because programs wait for those to appear."""
 OPEN = ("waiting", "running", "paused")
 NO_ROOM_TO_MERGE = (
     "the site lacks the memory or disk space for it in float32; load the base, and"
@@ -68,6 +74,8 @@ class ResultOptions:
     tensorboard: Path | None = None
     mlflow: str | None = None
     """Unlike the others, this changes the process: MLflow is configured through the environment."""
+    accepts_checkpoint: bool = False
+    """Otherwise it is an error if the job is not over, because programs repeat the command until it succeeds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +85,8 @@ class JobResult:
     status: JobDetails
     """The job as ``atoll job show --json`` prints it."""
     written: WrittenFiles
+    checkpoint: SavedCheckpoint | None = None
+    """Set if the job is not over."""
 
     def as_json(self) -> Json:
         """Return what ``--json`` prints."""
@@ -93,6 +103,7 @@ class JobResult:
             "best": status.best,
             "checks": [*status.checks],
             "mean_over_sites": means_in(status),
+            "checkpoint": self.checkpoint,
         }
 
 
@@ -102,13 +113,15 @@ def result(args: argparse.Namespace) -> int:
     if args.json:
         print_json(found.as_json())
     else:
+        if found.checkpoint:
+            print(f"{clean(found.status.id)} is {clean(found.status.state)}; this is round {found.checkpoint.round}")
         _print_written(found.written)
     return 1 if found.written.missing else 0
 
 
 def read_result_options(args: argparse.Namespace) -> ResultOptions:
     """Return the options of a parsed ``atoll job result``."""
-    return ResultOptions(args.job, args.out, args.tensorboard, args.mlflow)
+    return ResultOptions(args.job, args.out, args.tensorboard, args.mlflow, args.checkpoint)
 
 
 def write_result(options: ResultOptions, caller: Caller) -> JobResult:
@@ -125,11 +138,11 @@ def _write_result(client: AdminClient, options: ResultOptions) -> JobResult:
         if repeat.completed_cycle < repeat.cycle:
             answer.best = None  # it belongs to the open cycle
     elif answer.state in OPEN:
-        raise UsageError(
-            f"{options.job} is not over: {clean(answer.state)}, {answer.round} of {answer.rounds} rounds are done",
-            why=clean(answer.reason) if answer.reason else "",
-            mend=f"atoll job watch {options.job} follows it to its end",
-        )
+        if not options.accepts_checkpoint:
+            raise _not_over(client, answer, options)
+        found = _write_checkpoint(client, answer, options)
+        _track(client, found.written, answer, options)
+        return found
     if not answer.round:
         raise NotFound(
             f"{options.job} has no result: it has {clean(answer.state)} before its first round",
@@ -148,6 +161,51 @@ def _write_result(client: AdminClient, options: ResultOptions) -> JobResult:
         _fetch_folder(client, done, answer)
     _track(client, done, answer, options)
     return JobResult(answer, done)
+
+
+def _not_over(client: AdminClient, answer: JobDetails, options: ResultOptions) -> UsageError:
+    """Write the checkpoint if there is one, and return the error that says so."""
+    reasons = [clean(answer.reason)] if answer.reason else []
+    mend = f"atoll job watch {options.job} follows it to its end"
+    if answer.round:
+        try:
+            found = _write_checkpoint(client, answer, options)
+        except AtollError as error:
+            reasons.append(f"its checkpoint was not written: {error}")
+        else:
+            assert found.checkpoint is not None, "it was written"
+            reasons.append(f"the checkpoint of round {found.checkpoint.round} is in {found.written.folder}")
+            mend += "; with --checkpoint, this is no error"
+    what = f"{options.job} is not over: {clean(answer.state)}, {answer.round} of {answer.rounds} rounds are done"
+    return UsageError(what, why="; ".join(reasons), mend=mend)
+
+
+def _write_checkpoint(client: AdminClient, answer: JobDetails, options: ResultOptions) -> JobResult:
+    """Write the latest parameters of a job that is not over, and its tables so far."""
+    check_not_withheld(client, answer)
+    done = WrittenFiles((options.out or Path(options.job)) / CHECKPOINT_FOLDER)
+    about = _read_about(done.folder / ABOUT)
+    saved = SavedCheckpoint.read(about.get("checkpoint") or {})
+    latest = {"round": answer.round, "parameters": (answer.value or {}).get("parameters")}
+    if about.get("id") == answer.id and saved == latest and (done.folder / CHECKPOINT).is_file():
+        done.files.append(done.folder / CHECKPOINT)  # a program that polls downloads each round only once
+    else:
+        saved = _download_checkpoint(client, done, answer)
+    for name, text in _tables(JobDetails.merge(answer, {"checkpoint": saved})):
+        _write(done, name, [text.encode()])
+    return JobResult(answer, done, saved)
+
+
+def _download_checkpoint(client: AdminClient, done: WrittenFiles, answer: JobDetails) -> SavedCheckpoint:
+    headers: dict[str, str] = {}
+    pieces = client.download(f"/1/jobs/{answer.id}/result/checkpoint", headers)
+    first = next(pieces, b"")  # a refusal leaves no folder behind
+    tables = dict(_tables(answer))
+    _prepare_folder(done.folder, answer.id, {*tables, CHECKPOINT})
+    if not (done.folder / ABOUT).exists():  # it marks the folder as this job's, also if the command is interrupted
+        _write(WrittenFiles(done.folder), ABOUT, [tables[ABOUT].encode()])
+    _write(done, CHECKPOINT, chain([first], pieces))
+    return SavedCheckpoint(round=int(headers[ROUND_HEADER]), parameters=headers[PARAMETERS_HEADER])
 
 
 def _track(client: AdminClient, done: WrittenFiles, answer: JobDetails, options: ResultOptions) -> None:
@@ -195,11 +253,15 @@ def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
 
 def job_in(path: Path) -> str:
     """The id in a result's ``ABOUT``; empty if there is no such file."""
+    return str(_read_about(path).get("id", ""))
+
+
+def _read_about(path: Path) -> dict[str, Any]:
     try:
         found = json.loads(path.read_bytes())
     except (OSError, ValueError):
-        return ""
-    return str(found.get("id", "")) if isinstance(found, dict) else ""
+        return {}
+    return found if isinstance(found, dict) else {}
 
 
 # --- tables and charts -----------------------------------------------------------------------------
@@ -212,6 +274,7 @@ def _tables(answer: JobDetails) -> Iterator[tuple[str, str]]:
     notes = [note] if (note := note_on(means_in(answer))) else []
     columns = _distinct([*others, *["note"] * len(notes)], _ROUND)
     yield ("metrics.csv", csv_text((*_ROUND, *columns), ((*_round(row, others), *notes) for row in rows)))
+    yield from _training_tables(rows)
     sites = [_site(row.round, update, others) for row in rows for update in row.counted]
     sites += [  # no round starts from the last parameters; they have the number of the one that would
         _site(answer.round + 1, {**site.metrics, "name": site.name}, others)
@@ -225,6 +288,17 @@ def _tables(answer: JobDetails) -> Iterator[tuple[str, str]]:
 
 _ROUND = ("round", "accuracy", "loss", "updates", "samples", "epoch", "aggregator", "committed_at", "parameters")
 _SITE = ("round", "site", "samples", "train_s", "accuracy_before", "loss_before")
+
+
+def _training_tables(rows: Sequence[RoundRow]) -> Iterator[tuple[str, str]]:
+    """The figures of the training, by round and by site; a table without any has no text."""
+    names = figure_names([row.training for row in rows])
+    cells = ((row.round, *map(named_figures(row.training).get, names)) for row in rows)
+    yield "pace.csv", csv_text(("round", *names), cells) if names else ""
+    sites = [(row.round, site) for row in rows if row.training for site in row.training.sites]
+    names = figure_names([site for _, site in sites])
+    of_sites = ((round_, site.name, *map(named_figures(site).get, names)) for round_, site in sites)
+    yield "pace_by_site.csv", csv_text(("round", "site", *names), of_sites) if names else ""
 
 
 def _file_name(metric: str) -> str:

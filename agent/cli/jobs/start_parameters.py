@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agent.cli.jobs.local_trainer import why_no_trainer
-from agent.cli.jobs.result import ABOUT, PARTS, job_in
+from agent.cli.jobs.result import ABOUT, CHECKPOINT, PARTS, job_in
 from agent.cli.jobs.status import read_job
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
@@ -42,6 +42,7 @@ from agent.logic.training.safetensors_header import (
 )
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.answers.code import BundleContent
+from agent.wire.answers.jobs import ROUND_HEADER
 
 ClassLists = Mapping[str, Sequence[str]]
 """The classes of each column, in the order of their numbers."""
@@ -105,7 +106,7 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
         if spec.start.endswith(SUFFIX):
             source = job_file.parent / spec.start
             job = job_in(source.with_name(ABOUT))
-            is_result = bool(job) and source.name in PARTS
+            is_result = bool(job) and source.name in (*PARTS, CHECKPOINT)
         else:
             source = Path(scratch, "result")
             job = _download(client, spec, source)
@@ -123,16 +124,19 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
 def _download(connect: Callable[[], AdminClient], spec: JobSpec, path: Path) -> str:
     """Write a job's parameters to ``path``; return the job's id."""
     job, _, part = spec.start.partition(":")
-    if not JOB_ID.fullmatch(job) or part not in ("", "best", "final"):
+    if not JOB_ID.fullmatch(job) or part not in ("", "best", "final", "checkpoint"):
         raise UsageError(
             f"start is {spec.start!r:.100}",
-            mend=f"write the id of a job, ID:best, ID:final, or the path of a {SUFFIX} file",
+            mend=f"write the id of a job, ID:best, ID:final, ID:checkpoint, or the path of a {SUFFIX} file",
         )
     client = connect().for_job(job)
     shown = read_job(client, job)
     part = part or ("best" if shown.patience and shown.best else "final")
+    headers: dict[str, str] = {}
     with path.open("wb") as file:
-        file.writelines(client.download(f"/1/jobs/{job}/result/{part}"))
+        file.writelines(client.download(f"/1/jobs/{job}/result/{part}", headers))
+    if ROUND_HEADER in headers:
+        note(clean(f"atoll: the job starts from round {headers[ROUND_HEADER]} of {job}"))
     if shown.final and shown.final.is_personal:
         note(f"atoll: {job} {PERSONAL}")
     return job

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
 from agent.cli.jobs.metrics_formatting import (
+    SITE_ROWS_MAX,
     listed,
     means_in,
     metrics_of,
@@ -18,7 +19,17 @@ from agent.cli.jobs.metrics_formatting import (
     time_left,
 )
 from agent.cli.jobs.model_use import about_answers
-from agent.cli.shared.client import AdminClient
+from agent.cli.jobs.training_formatting import (
+    TITLES,
+    cell,
+    columns_of,
+    least_busy_first,
+    open_round_in_words,
+    print_sites,
+    rates_in_words,
+    training_in_words,
+)
+from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.ledger_output import LedgerOutput
 from agent.cli.shared.output import clean, print_json, print_table, print_unanswered
@@ -33,6 +44,7 @@ from agent.wire.answers.jobs import (
     JobSummary,
     ParticipantRow,
     RoundOmissions,
+    RoundRow,
     SiteMetrics,
     Vacancy,
     Verdict,
@@ -47,11 +59,35 @@ ENDED = ("finished", "failed", "cancelled")
 ROWS_HERE = "this site's rows (shown only here)"
 SITES_WATCHED = 8
 """Sites of which each round's metrics are printed while a person watches."""
+PAGE_UPDATES = 50_000
+"""Updates in one answer, about 25 MB. A job of 200 sites and 5,000 rounds has twenty times as many."""
+LAST_UPDATES = 5000
+"""Updates in the rounds that are read for a person."""
+ROUNDS_LISTED = 50
+NAMES_LISTED = 12
+"""Of more sites, a cell has only the number, and a list only the first."""
 
 
 def read_job(client: AdminClient, job: str) -> JobDetails:
     """Ask the site for one job in full."""
-    return JobDetails.read(client.get(f"/1/jobs/{job}"))
+    return JobDetails.read(read_all_rounds(client, job))
+
+
+def read_all_rounds(client: AdminClient, job: str) -> Json:
+    """As ``read_job``, as plain JSON. The rounds of a large job come in several answers."""
+    answer = client.get(f"/1/jobs/{job}", updates=str(PAGE_UPDATES))
+    rounds = answer.get("rounds_done", [])
+    while rounds and (first := rounds[0]["round"]) > 1:
+        page = client.get(f"/1/jobs/{job}", updates=str(PAGE_UPDATES), until=str(first))["rounds_done"]
+        if not (earlier := [row for row in page if row["round"] < first]):
+            break
+        rounds[:0] = earlier
+    return answer
+
+
+def read_last_rounds(client: AdminClient, job: str) -> JobDetails:
+    """As ``read_job``, but of a large job only the last rounds."""
+    return JobDetails.read(client.get(f"/1/jobs/{job}", updates=str(LAST_UPDATES)))
 
 
 def watch(args: argparse.Namespace) -> int:
@@ -89,17 +125,18 @@ def list_jobs(args: argparse.Namespace) -> int:
 
 def show(args: argparse.Namespace) -> int:
     """Print one job's rounds, and who was counted in each."""
-    answer = read_job(admin_client(args).for_job(args.job), args.job)
+    client = admin_client(args).for_job(args.job)
     if args.json:
-        print_json(answer)
+        print_json(read_all_rounds(client, args.job))
         return 0
+    answer = read_last_rounds(client, args.job)
     print(
         f"{clean(answer.id)}: {clean(answer.state)}, round {answer.round}/{answer.rounds},"
         f" election {answer.epoch}, aggregator {clean(answer.aggregator)}"
         + (f", {left}" if (left := time_left(answer)) else "")
         + (f" ({clean(answer.reason)})" if answer.reason else "")
     )
-    for line in (*outcome(answer), *_settings(answer)):
+    for line in (*_progress(answer), *outcome(answer), *_settings(answer)):
         print(line)
     print(_rows(answer.repeat))
     standbys = f"; standbys with copies: {clean(answer.standbys)}" if answer.standbys else ""
@@ -116,6 +153,7 @@ def show(args: argparse.Namespace) -> int:
             " rounds that only the lost members knew are gone"
         )
     _print_rounds(answer)
+    print_sites(answer.training)
     for line in (*_left_out(answer.rounds_done), *_warnings(answer), *_describe_rows(answer)):
         print(line)
     load_part(LedgerOutput)().print_accounts_of_job(answer.privacy)
@@ -137,6 +175,13 @@ def show(args: argparse.Namespace) -> int:
         _print_participants(region.participants)
         print_unanswered(region.unanswered, "no state from")
     return 0
+
+
+def _progress(answer: JobDetails) -> Iterator[str]:
+    if phrases := training_in_words(answer.training):
+        yield f"last rounds: {', '.join(phrases)}"
+    if answer.state not in ENDED and (phrases := open_round_in_words(answer)):
+        yield f"open round: {'  '.join(phrases)}"
 
 
 def _rows(repeat: Cycles | None) -> str:
@@ -187,17 +232,29 @@ def _print_missing(answer: JobDetails) -> None:
 
 
 def _print_rounds(answer: JobDetails) -> None:
-    rounds = answer.rounds_done
-    names = names_in(rounds) or ["accuracy"]
+    rounds = answer.rounds_done[-ROUNDS_LISTED:]
+    names, figures = names_in(rounds) or ["accuracy"], columns_of(rounds)
+    if len(rounds) == ROUNDS_LISTED < answer.round or (rounds and rounds[0].round > 1 and not answer.repeat):
+        print(f"The last {len(rounds)} rounds; --json has all.")
     print_table(
-        ("round", "election", "aggregator", "counted (samples)", *names, "committed", "parameters"),
+        (
+            "round",
+            "election",
+            "aggregator",
+            "counted (samples)",
+            *names,
+            *(TITLES[name] for name in figures),
+            "committed",
+            "parameters",
+        ),
         [
             (
                 row.round,
                 row.epoch,
                 row.aggregator,
-                [f"{update.name} ({update.samples})" for update in row.counted],
+                _counted(row),
                 *(number(metrics_of(row).get(name)) for name in names),
+                *(cell(row.training, name) for name in figures),
                 _instant(row.committed_at),
                 row.parameters[:12],
             )
@@ -210,9 +267,15 @@ def _print_rounds(answer: JobDetails) -> None:
     rows, are_more = site_rows(answer, names)
     if rows:
         columns = ("after round", "site", "samples", *names, "training s")
-        print_table(columns, rows, nothing="")
-    if are_more:
-        print("Earlier rounds: atoll job result writes them to sites.csv when the job is over.")
+        print_table(columns, rows[:SITE_ROWS_MAX], nothing="")
+    if are_more or len(rows) > SITE_ROWS_MAX:
+        print("Earlier rounds and further sites: atoll job result writes them to sites.csv.")
+
+
+def _counted(row: RoundRow) -> list[str]:
+    if len(row.counted) > NAMES_LISTED:
+        return [f"{len(row.counted)} sites ({sum(update.samples for update in row.counted)})"]
+    return [f"{update.name} ({update.samples})" for update in row.counted]
 
 
 def outcome(answer: JobSummary) -> list[str]:
@@ -325,11 +388,14 @@ def _left_out(rounds: Sequence[RoundOmissions]) -> list[str]:
         for update in row.left_out:
             missed.setdefault(update.name, []).append(update.reason)
     outliers = Counter(name for row in rounds for name in row.outliers)
-    return [
+    lines = [
         f"NOT COUNTED: {clean(name)} was left out of {len(reasons)} of {len(rounds)} rounds"
         f" (the last time: {clean(reasons[-1])})"
-        for name, reasons in missed.items()
-    ] + [
+        for name, reasons in sorted(missed.items(), key=lambda site: -len(site[1]))
+    ]
+    if (more := len(lines) - NAMES_LISTED) > 1:
+        lines[NAMES_LISTED:] = [f"NOT COUNTED: {more} more sites were left out as often or less; --json has them"]
+    return lines + [
         f"OUTLIER: the update of {clean(name)} was far from most others in {count} of {len(rounds)} rounds"
         for name, count in outliers.most_common()
     ]
@@ -354,9 +420,13 @@ def _dates(answer: JobDetails) -> list[str]:
 
 
 def _print_participants(rows: Sequence[ParticipantRow]) -> None:
+    """Print a line for each site, but only one for many that are in the same state for the same reason."""
+    standings = [_standing(row.state, row.reason) for row in rows]
+    common = {standing: count for standing, count in Counter(standings).items() if count > NAMES_LISTED}
     print_table(
         ("participant", "state", "reason"),
-        [(row.name, *_standing(row.state, row.reason)) for row in rows],
+        [(row.name, *standing) for row, standing in zip(rows, standings, strict=True) if standing not in common]
+        + [(f"{count} sites", *standing) for standing, count in common.items()],
         nothing="No site takes part yet.",
     )
 
@@ -379,6 +449,7 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
     state, last = "waiting", ""
     evaluated: object = None
     """The metrics that were printed last, and the round that has made them."""
+    training = None
     client = client.for_job(job)
     for change in _changes(client, job):
         state = change.state
@@ -388,17 +459,20 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
             found = change.evaluated_round, metrics_of(change)
             has_metrics, evaluated = found != evaluated, found
             news = _line(_without_time_left(change), has_metrics=False)
-            if has_metrics or news != last:
+            has_figures, training = change.training != training, change.training
+            if has_metrics or has_figures or news != last:
                 lines = [_line(change, has_metrics=has_metrics)]
                 if has_metrics:
                     lines += _by_site(change.sites, change)
                     if change.best_unknown:
                         lines.append(f"    NO BEST ROUND: {clean(change.best_unknown)}")
+                if has_figures:
+                    lines += _figures(change)
                 print("\n".join(lines), flush=True)
                 last = news
         if state in ENDED:
             if not as_json:
-                shown = read_job(client, job)
+                shown = read_last_rounds(client, job)
                 sites = _by_site(shown.final_sites, change)
                 for line in (*sites, *outcome(change), *cautions(shown)):
                     print(line, flush=True)
@@ -447,13 +521,25 @@ def _line(change: WatchedJob, *, has_metrics: bool) -> str:
     if has_metrics and change.participants is not None:
         parts.append(f"{change.participants} updates, {change.samples} samples")
     parts.append(f"aggregator {clean(change.aggregator)} (election {change.epoch})")
-    if change.trained:
-        parts.append(f"{change.trained:.0%} of round {change.round + 1} trained here")
+    parts += open_round_in_words(change)
     if left := time_left(change):
         parts.append(left)
     if change.reason:
         parts.append(clean(change.reason))
     return "  ".join(parts)
+
+
+def _figures(change: WatchedJob) -> list[str]:
+    """How fast the job trains, and its sites; those that wait most come first."""
+    phrases = training_in_words(change.training)
+    if change.training is None or not phrases:
+        return []
+    lines, sites = [f"    {'  '.join(phrases)}"], least_busy_first(change.training.sites)
+    if len(sites) > 1:
+        lines += [f"      {clean(site.name)}  {'  '.join(rates_in_words(site))}" for site in sites[:SITES_WATCHED]]
+    if len(sites) > SITES_WATCHED:
+        lines.append(f"      ... {len(sites) - SITES_WATCHED} more sites, which train at least as much of the time")
+    return lines
 
 
 def _by_site(sites: Sequence[SiteMetrics], change: WatchedJob) -> list[str]:

@@ -118,9 +118,14 @@ class AdminClient:
         """Return the client for a job's metrics and results. A login prefers a site within the job's residency."""
         return self
 
-    def download(self, path: str) -> Iterator[bytes]:
-        """Yield the bytes of an answer; the agent may have to fetch or make them first."""
+    def download(self, path: str, headers: dict[str, str] | None = None) -> Iterator[bytes]:
+        """Yield the bytes of an answer; the agent may have to fetch or make them first.
+
+        ``headers`` gets those of the answer, before its first bytes.
+        """
         with self._response("GET", path, DOWNLOAD_TIMEOUT_S) as response:
+            if headers is not None:
+                headers.update(response.getheaders())
             while piece := response.read(PIECE_BYTES):
                 yield piece
             if response.length:

@@ -10,7 +10,7 @@ from aiohttp import web
 from agent.config.data_origins import dataset_origin
 from agent.config.holding_kinds import BUDGETS, TRAINING, VOTES, HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.data_provenance import answer_with, itemized
+from agent.daemon.api.data_provenance import answer_with, figures_of, itemized
 from agent.daemon.api.roles import LoginRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Audience, Finding, for_each, problem_if
@@ -24,6 +24,7 @@ from agent.daemon.jobs.committees import AdminCommittees
 from agent.daemon.jobs.election import barred_members, sites_that_know_end
 from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
 from agent.daemon.jobs.jobs import AdminJobs
+from agent.daemon.jobs.metrics import render_gauges
 from agent.daemon.jobs.output import AdminJobLog
 from agent.daemon.jobs.results import AdminJobResults
 from agent.daemon.jobs.review_log import ReviewLog
@@ -31,6 +32,7 @@ from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.daemon.jobs.unread_ledger_totals import keep_unread_totals
 from agent.drivers.database.audit_log import AuditLog
 from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.training.origin_policy import job_origins
 from agent.wire.answers.status import JobsStatus
 from agent.wire.catalog_documents import Job, ModelVersion, Reviewer
 from agent.wire.origin import Origin
@@ -102,6 +104,16 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
 
         return report_readiness(site, arguments)
 
+    def metrics() -> str:
+        if all(machine.is_over for machine in machines.values()):
+            return render_gauges({})
+        from agent.daemon.jobs.prometheus_metrics import render_jobs  # noqa: PLC0415 - only for a site with a job
+
+        return render_jobs(driver, jobs.figures)
+
+    def job_data() -> list[Origin]:
+        return [origin for machine in machines.values() if not machine.is_over for origin in job_origins(machine.job)]
+
     def origins() -> list[Origin]:
         return [dataset_origin(core.settings, name) for name in datasets]
 
@@ -130,6 +142,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         ],
         checks=[itemized(partial(_checks, core), origins)],
         status=itemized(status),
+        metrics=[figures_of(job_data, metrics)],
         tasks=[review_log.run],
         reconfigure=[reconfigure],
         jobs=jobs,

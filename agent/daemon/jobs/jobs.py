@@ -5,10 +5,11 @@ import base64
 import hashlib
 import json
 import os
+import re
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
@@ -43,7 +44,7 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.foundation.errors import Busy, NotFound, Refused
+from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.foundation.fleet_answers import merge_unanswered
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -52,7 +53,7 @@ from agent.logic.election.committee_selection import SIZES, CommitteeCandidate, 
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.state.events import Observed
 from agent.logic.federation.state.history import OUTLIER, split_pooled
-from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.logic.federation.state.job_register_transitions import JobValue, length_of
 from agent.logic.federation.state.tombstone import Tombstone
 from agent.logic.membership.member_addresses import is_reachable
 from agent.logic.site.jobs import seat_of, without_data
@@ -72,6 +73,7 @@ from agent.wire.answers.jobs import (
     ListedMetrics,
     MovedStart,
     OmittedUpdate,
+    OpenUpdates,
     RegionJob,
     RoundOmissions,
     RoundRow,
@@ -80,11 +82,12 @@ from agent.wire.answers.jobs import (
     WatchedJob,
 )
 from agent.wire.capability_levels import Capability, supports
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import ROUNDS_MAX, Job
 from agent.wire.documents.kinds import BODIES, capability_for_job
 from agent.wire.residency_matching import is_within
 
 if TYPE_CHECKING:
+    from agent.daemon.jobs.training_figures import TrainingFigures
     from agent.logic.federation.job_spec import JobSpec
 
 PROGRESS_EVERY_S = 10.0
@@ -95,7 +98,10 @@ VACANT_S = 5.0
 SETTLE_S = 1.0
 """In a quick round the awaited site changes all the time, so watchers are told only of waits that last this long."""
 
-_LAST_ROUNDS = "SELECT * FROM rounds WHERE job = ? ORDER BY round DESC LIMIT ?"
+PAGE_ROUNDS_MIN = 3
+"""Pages of rounds overlap, because a round's metrics come with the next one."""
+
+_LAST_ROUNDS = "SELECT * FROM rounds WHERE job = ? AND round <= ? ORDER BY round DESC LIMIT ?"
 """A negative limit is none."""
 
 
@@ -122,6 +128,13 @@ class AdminJobs:
         self.describe_rows: Callable[[Job], RowsVerdict | None] = lambda _: None
         """These two are set by the feature ``privacy``."""
         self._cohorts = JobCohorts(site, mesh, obstacles)
+
+    @cached_property
+    def figures(self) -> "TrainingFigures":
+        """How fast the jobs train."""
+        from agent.daemon.jobs.training_figures import TrainingFigures  # noqa: PLC0415 - only for a site with a job
+
+        return TrainingFigures(self._blobs, self._name)
 
     async def jobs(self, age_s: float = LIST_AGE_S) -> list[JobRow]:
         """Every training job of the catalog, as it was at most ``age_s`` ago."""
@@ -176,7 +189,7 @@ class AdminJobs:
             phase=state,
             epoch=value.epoch if value else 0,
             round=round_,
-            rounds=machine.cycle.after + job.rounds,
+            rounds=machine.cycle.after + length_of(job, value).rounds,
             reason=reason,
             withheld=self._withheld(job),
             aggregator=self._name(value.aggregator) if value else None,
@@ -202,8 +215,14 @@ class AdminJobs:
         refusal = self._site.site_jobs.refusal(job)
         return f"{this_site()} takes no part: {refusal}" if refusal else ""
 
-    async def job(self, job: str, rounds_max: int = -1) -> JobDetails:
-        """One job in full; ``rounds_max``: only its last rounds.
+    async def job(self, job: str, rounds_max: int = -1, *, updates_max: int = 0, until: int = ROUNDS_MAX) -> JobDetails:
+        """One job in full.
+
+        Args:
+            job: its id.
+            rounds_max: only so many of its last rounds, and ``curves`` instead of each round's training figures.
+            updates_max: only as many of its last rounds as hold about so many updates.
+            until: no rounds after this one.
 
         Raises:
             NotFound: no such job in the catalog.
@@ -213,13 +232,16 @@ class AdminJobs:
         machine = self._site.site_jobs.find(job)
         results = self._results
         await observe(self._driver, [machine], Observed(wants_rounds=True))
+        has_round_figures = rounds_max < 0
+        if updates_max:
+            rounds_max = _rounds_with(machine, updates_max, until)
         participants, vacancy, region, privacy = await asyncio.gather(
             self._cohorts.participants(machine),
             self._election(machine),
             self._region(machine, rounds_max),
             self.privacy.of_job(machine, self._store),
         )
-        rows = (await read_rows(self._store, _LAST_ROUNDS, job, rounds_max))[::-1]
+        rows = (await read_rows(self._store, _LAST_ROUNDS, job, until, rounds_max))[::-1]
         value = machine.value
         rounds = self._rounds(machine.job, rows, value)
         sites = (
@@ -252,6 +274,12 @@ class AdminJobs:
         details = JobDetails.merge(details, outcome(machine), underway(machine, self._site.site_jobs, monotonic_s()))
         details.mean_over_sites = mean_over_sites(machine, (name for row in rounds for name in row.metrics))
         details.final_sites = final_sites(machine.job, await results.by_site(machine), self._name)
+        details.training = await self.figures.of_job(machine, self._site.site_jobs.region(machine.job.id))
+        details.updates = participants.updates
+        if has_round_figures:
+            await self.figures.add_to_rounds(machine, rounds)
+        else:
+            details.curves = await self.figures.curves(machine)
         return details
 
     def _list_barred_deploy_sites(self, job: Job) -> list[str]:
@@ -275,7 +303,7 @@ class AdminJobs:
             return None
         value, work = region.value, region.aggregation
         above = None if value is None else value.above
-        rows = (await read_rows(self._store, _LAST_ROUNDS, region.job.id, rounds_max))[::-1]
+        rows = (await read_rows(self._store, _LAST_ROUNDS, region.job.id, ROUNDS_MAX, rounds_max))[::-1]
         participants = await self._cohorts.participants(region)
         return RegionJob(
             id=region.job.id,
@@ -355,6 +383,7 @@ class AdminJobs:
         last: WatchedJob | None = None
         sent_at = 0.0
         looked_at, vacancy = -NEVER, None
+        updates, updates_round, sent_updates = None, 0, None
         try:
             while True:
                 changed.clear()
@@ -363,6 +392,7 @@ class AdminJobs:
                     await observe(self._driver, [machine], Observed(is_watching=True))
                     is_long = (machine.vacant_s(monotonic_s()) or 0.0) >= VACANT_S
                     vacancy = await self._election(machine) if is_long else None
+                    updates_round, updates = _committed(machine), await self._cohorts.updates(machine)
                 if machine.is_over:
                     await observe(self._driver, [machine], Observed())
                 update = self._watched_state(machine, vacancy)
@@ -371,17 +401,30 @@ class AdminJobs:
                     update = self._watched_state(machine, vacancy)
                 now = monotonic_s()
                 is_over = machine.is_over  # it may end while the reader takes this update
-                progress = underway(machine, self._site.site_jobs, now)
-                is_due = progress.trained is not None and now - sent_at >= PROGRESS_EVERY_S
-                if update != last or is_due:
-                    last, sent_at = update, now
-                    yield WatchedJob.merge(update, progress)
+                if is_over or updates_round != _committed(machine):
+                    updates = None
+                has_news = _is_training(machine, self._site) or updates != sent_updates
+                if update != last or (has_news and now - sent_at >= PROGRESS_EVERY_S):
+                    last, sent_at, sent_updates = update, now, updates
+                    yield await self._with_progress(machine, update, updates)
                 if is_over:
                     return
                 with suppress(TimeoutError):
                     await asyncio.wait_for(changed.wait(), VACANT_S)
         finally:
             unwatch()
+
+    async def _with_progress(self, machine: JobMachine, state: WatchedJob, updates: OpenUpdates | None) -> WatchedJob:
+        """Add what costs too much to compute at each event, or changes all the time."""
+        site_jobs = self._site.site_jobs
+        told = WatchedJob.merge(state, underway(machine, site_jobs, monotonic_s()))
+        region = site_jobs.region(machine.job.id)
+        if machine.is_over:
+            told.training = await self.figures.of_job(machine, region)
+        else:
+            told.training = self.figures.of_running_job(machine, region)
+        told.updates = updates
+        return told
 
     def _watched_state(self, machine: JobMachine, vacancy: Vacancy | None) -> WatchedJob:
         brief = self._brief(machine)
@@ -522,7 +565,8 @@ class AdminJobs:
             return answer(JobList(jobs=rows))
 
         async def show(request: web.Request) -> web.Response:
-            job = await self.job(request.match_info["job"])
+            updates_max, until = _count_in(request, "updates"), _count_in(request, "until") or ROUNDS_MAX
+            job = await self.job(request.match_info["job"], updates_max=updates_max, until=until)
             return answer(_shown_to(login, job) if (login := LOGIN.get()) else job)
 
         async def columns(request: web.Request) -> web.Response:
@@ -571,6 +615,37 @@ class AdminJobs:
         ]
 
 
+def _count_in(request: web.Request, key: str) -> int:
+    """Return a number of the query; 0 if it is absent."""
+    text = request.query.get(key, "0")
+    if not re.fullmatch(r"[0-9]{1,9}", text):
+        raise UsageError(f"{key} is {text[:40]!r}", mend="give a whole number")
+    return int(text)
+
+
+def _rounds_with(machine: JobMachine, updates_max: int, until: int) -> int:
+    """Return how many rounds up to ``until`` hold about so many updates."""
+    rounds = machine.history.rounds
+    updates = 0
+    known = rounds[max(rounds)].round_metrics if rounds else None
+    for count, number in enumerate(range(min(until, max(rounds, default=0)), 0, -1)):
+        known = (rounds[number].round_metrics if number in rounds else None) or known  # not read of an ended job
+        updates += max(1, known.participants) if known else 1
+        if updates > updates_max:
+            return max(PAGE_ROUNDS_MIN, count)
+    return -1
+
+
+def _committed(machine: JobMachine) -> int:
+    return 0 if machine.value is None else machine.value.round
+
+
+def _is_training(machine: JobMachine, site: Site) -> bool:
+    """Whether this site's trainer reports its progress, for the job or its region."""
+    progress = (site.site_jobs.region(machine.job.id) or machine).participant.progress
+    return progress is not None and (not progress.is_guess or progress.work is not None)
+
+
 def _shown_to(login: Login, job: JobDetails) -> JobDetails:
     shown = without_error_texts(job)
     if not login.has_job(job.id):
@@ -610,7 +685,7 @@ def _tombstone_row(job: Job, stone: Tombstone) -> JobRow:
         phase=stone.end,
         epoch=0,
         round=stone.round,
-        rounds=job.rounds,
+        rounds=max(job.rounds, stone.round),  # it may have been extended
         reason="its rounds are not kept any more",
         withheld="",
         aggregator=None,
@@ -620,6 +695,7 @@ def _tombstone_row(job: Job, stone: Tombstone) -> JobRow:
         unreliable_metrics=[],
         trained=None,
         left_s=None,
+        training_here=None,
     )
 
 

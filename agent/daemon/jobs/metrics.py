@@ -1,16 +1,17 @@
 """A job's metrics and its result, as shown to the operator."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from math import sqrt
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.jobs.model_checks import list_checks
+from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.rounds.evaluation import SiteEvaluation
 from agent.logic.federation.state.history import CommittedRound, stored_metrics
-from agent.logic.federation.state.job_register_transitions import Evaluation, Metrics
+from agent.logic.federation.state.job_register_transitions import Evaluation, Metrics, length_of
 from agent.logic.federation.state.metric_averaging import combine_metrics, measured
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.models.trained_versions import version_name
@@ -22,6 +23,7 @@ from agent.wire.answers.jobs import (
     JobProgress,
     Measurements,
     NewestRound,
+    OpenTraining,
     SiteMetrics,
 )
 from agent.wire.catalog_documents import Job
@@ -31,6 +33,28 @@ SITES_SHOWN_MAX = 20
 OF_SECOND_CLASS = ("precision", "recall", "f1", "auc")
 SECOND_CLASS_CELLS = 12
 """Of a site's 16 noisy counts, all but those of the true negatives."""
+GAUGES = {
+    "round": "Committed rounds.",
+    "rounds": "Rounds after which the job ends at the latest.",
+    "paused": "1 while the job is paused.",
+    "step": "The global step.",
+    "epochs_done": "Passes over the shared dataset so far.",
+    "train_loss": "Mean training loss of the last round.",
+    "held_out_loss": "Held-out loss of the parameters that the last round started from.",
+    "work_per_second": "Counted tokens or samples a second in the last rounds.",
+    "training_ratio": "Share of the last rounds' time in which the sites trained, as a mean over sites.",
+    "remaining_seconds": "Estimated time until the last round ends.",
+    "site_work_per_second": "Tokens or samples a second of a site while it trains.",
+    "site_training_ratio": "Share of its last rounds' time in which a site trained.",
+}
+"""The jobs' metrics in ``/metrics``, without their prefix."""
+
+
+def render_gauges(samples: Mapping[str, Mapping[str, float]]) -> str:
+    """Return all ``GAUGES`` in the Prometheus text format; ``samples``: the values of each, by their labels."""
+    return "".join(
+        metric_family(f"atoll_job_{name}", "gauge", text, samples.get(name, {})) for name, text in GAUGES.items()
+    )
 
 
 def outcome(machine: JobMachine) -> JobOutcome:
@@ -198,15 +222,23 @@ def underway(machine: JobMachine, site_jobs: SiteJobs, now: float) -> JobProgres
     In a job with regions, the site trains for its region's job.
     """
     job, value, region = machine.job, machine.value, site_jobs.region(machine.job.id)
+    found = JobProgress(trained=None, left_s=None, training_here=None)
+    if machine.is_over:
+        return found
+    from agent.logic.federation import training_pace  # noqa: PLC0415 - only for a site with a job
+
     progress = (machine if region is None else region).participant.progress
-    is_stopped = job.is_paused or job.is_cancelled
-    is_running = value is not None and value.state == "running" and not is_stopped
-    return JobProgress(
-        trained=None if progress is None or progress.is_guess or machine.is_over else progress.done,
-        left_s=machine.time_left.left_s(job.rounds + (machine.cycle.after if job.repeat else 0), now)
-        if is_running
-        else None,
-    )
+    if progress is not None and not progress.is_guess:
+        found.trained = progress.done
+    if progress is not None and (work := progress.work) is not None:
+        found.training_here = OpenTraining(
+            steps=work.steps, train_loss=work.loss, unit=work.unit, per_s=training_pace.speed(work), training_share=None
+        )
+    if value is not None and value.state == "running" and not (job.is_paused or job.is_cancelled):
+        rounds = training_pace.recent_work(machine.history)
+        if (last := training_pace.last_round(length_of(job, value), rounds)) is not None:
+            found.left_s = machine.time_left.left_s(value.cycle.after + last, now, training_pace.usual_round_s(rounds))
+    return found
 
 
 def of_round(

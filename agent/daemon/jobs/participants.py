@@ -14,7 +14,7 @@ from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.rounds.update_collection import NO_ANSWER
 from agent.logic.membership.member import Member
 from agent.logic.site.site import Site
-from agent.wire.answers.jobs import CountedUpdate, JobRow, ParticipantRow, RoundRow
+from agent.wire.answers.jobs import CountedUpdate, JobRow, OpenUpdates, ParticipantRow, RoundRow
 from agent.wire.membership_records import Feature
 from agent.wire.mesh_calls import (
     COHORT_TOLD_MAX,
@@ -41,6 +41,7 @@ class Participants(Struct):
     """What the aggregator is waiting for."""
     unanswered: list[Unanswered]
     """Sites that have no row because of a limit, or that may wait for hosts although their row says ``training``."""
+    updates: OpenUpdates | None = None
 
 
 class JobCohorts:
@@ -53,7 +54,8 @@ class JobCohorts:
     async def participants(self, machine: JobMachine) -> Participants:
         """Return a row for each participant and each site that is offline."""
         missing = FleetAnswers[Reply]()
-        rows, waiting_for = await self._reported(machine, missing)
+        report = await self._report(machine)
+        rows, waiting_for = await self._reported(machine, report, missing)
         await self._mark_queued(machine, rows, missing)
         offline = self._rows(self._offline(machine), {})
         # The aggregator's list still has a site that stopped during the round; an update that has arrived counts.
@@ -72,7 +74,14 @@ class JobCohorts:
         for row in offline[ASKED_MAX:]:
             missing.add(row.name, Unreachable(row.reason))
         rows = [row for row in rows if row.name not in names] + offline[:ASKED_MAX]
-        return Participants(rows, waiting_for, missing.list_unanswered())
+        return Participants(rows, waiting_for, missing.list_unanswered(), _count_updates(report))
+
+    async def updates(self, machine: JobMachine) -> OpenUpdates | None:
+        """Return how many updates the open round has; None if its aggregator does not tell."""
+        return _count_updates(await self._report(machine))
+
+    async def _report(self, machine: JobMachine) -> CohortReport | None:
+        return await self._from_aggregator(machine) if machine.aggregation is None else machine.aggregation.report()
 
     async def with_wait(self, row: JobRow) -> JobRow:
         """Add to a resting job's row of the list what it waits for, which only its aggregator knows."""
@@ -135,9 +144,10 @@ class JobCohorts:
         ]
         return sorted(found, key=lambda entry: entry.site not in needed)
 
-    async def _reported(self, machine: JobMachine, missing: FleetAnswers[Reply]) -> tuple[list[ParticipantRow], str]:
+    async def _reported(
+        self, machine: JobMachine, known: CohortReport | None, missing: FleetAnswers[Reply]
+    ) -> tuple[list[ParticipantRow], str]:
         aggregation, own = machine.aggregation, self._own(machine)
-        known = await self._from_aggregator(machine) if aggregation is None else aggregation.report()
         if known is None or not known.members:
             others = await self._from_sites(machine, missing)
             return [own, *others], "" if known is None else known.waiting_for
@@ -225,6 +235,13 @@ def with_former_participants(
     sites |= {update.name: update.site for round_ in rounds for update in round_.left_out}
     former = sorted(sites.keys() - {row.name for row in rows})
     return [*rows, *(ParticipantRow(site=sites[party], state="over", reason="", name=party) for party in former)]
+
+
+def _count_updates(report: CohortReport | None) -> OpenUpdates | None:
+    if report is None or not 0 < len(report.members) < COHORT_TOLD_MAX:
+        return None
+    states = [member.state for member in report.members if member.state not in ("out", "withdrawn")]
+    return OpenUpdates(arrived=states.count("fetched"), expected=len(states))
 
 
 def _cannot_be_called(why: str) -> str:

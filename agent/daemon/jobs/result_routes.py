@@ -1,12 +1,15 @@
 """The admin API's route for the result files of a job.
 
 ======  ============================  ==================================================
-GET     /1/jobs/{job}/result/{part}   the bytes of a ``Part``
+GET     /1/jobs/{job}/result/{part}   the bytes of a ``Part``, or with ``checkpoint`` the latest parameters
 ======  ============================  ==================================================
 """
 
+import asyncio
+import os
+from contextlib import suppress
 from pathlib import Path
-from typing import Literal, Protocol, TypeAlias, cast, get_args
+from typing import TYPE_CHECKING, BinaryIO, Literal, Protocol, TypeAlias, cast, get_args
 
 from aiohttp import web
 
@@ -14,10 +17,28 @@ from agent.daemon.api.interim_responses import keeping_client_waiting
 from agent.daemon.api.logins import record_for_login, require_own_job
 from agent.daemon.api.roles import LoginRoute
 from agent.foundation.errors import NotFound
+from agent.foundation.frozen_struct import Struct
+from agent.foundation.ids import Digest
+from agent.wire.answers.jobs import PARAMETERS_HEADER, ROUND_HEADER
+from agent.wire.limits import CHUNK_BYTES
+
+if TYPE_CHECKING:
+    from agent.drivers.model_files.file_parts import FileOfParts
 
 Part: TypeAlias = Literal["final", "best", "model", "folder"]
 """The last round's parameters, the most accurate ones (both safetensors), and the job's model as ONNX, or as a tar
 file of a folder for transformers."""
+
+
+class Checkpoint(Struct):
+    """The parameters after a committed round."""
+
+    round: int
+    parameters: Digest
+    content: "FileOfParts"
+    """What users get; all its parts are in ``file``."""
+    file: BinaryIO
+    """It is open, so that it outlives the blob, which is removed two rounds later."""
 
 
 class ResultOperations(Protocol):
@@ -34,18 +55,48 @@ class ResultOperations(Protocol):
         """
         ...
 
+    async def checkpoint(self, job: str) -> Checkpoint:
+        """The latest parameters of a job in any state; the caller closes the file. Errors as ``result``."""
+        ...
+
 
 def routes(operations: ResultOperations) -> list[web.RouteDef]:
     """Routes of this module, for ``AdminServer.start``."""
 
     async def result(request: web.Request) -> web.StreamResponse:
         part = request.match_info["part"]
-        if part not in get_args(Part):
+        if part not in (*get_args(Part), "checkpoint"):
             raise NotFound(f"a job's result has no part {part[:80]!r}")
         require_own_job(job := request.match_info["job"])
+        if part == "checkpoint":
+            async with keeping_client_waiting(request):
+                checkpoint = await operations.checkpoint(job)
+            with checkpoint.file:
+                record_for_login(request, f"download the checkpoint of round {checkpoint.round} of job {job}")
+                return await _send(request, checkpoint)
         async with keeping_client_waiting(request):
             path = await operations.result(job, cast("Part", part))
         record_for_login(request, f"download {part} of job {job}")
         return web.FileResponse(path, headers={"Content-Type": "application/octet-stream"})
 
     return [LoginRoute("submitter", web.get("/1/jobs/{job}/result/{part}", result))]
+
+
+async def _send(request: web.Request, checkpoint: Checkpoint) -> web.StreamResponse:
+    response = web.StreamResponse(
+        headers={
+            "Content-Type": "application/octet-stream",
+            ROUND_HEADER: str(checkpoint.round),
+            PARAMETERS_HEADER: checkpoint.parameters.hex(),
+        }
+    )
+    response.content_length = checkpoint.content.size
+    with suppress(ConnectionError):  # the reader is gone
+        await response.prepare(request)
+        await response.write(checkpoint.content.head)
+        for part in checkpoint.content.parts:
+            for at in range(part.start, part.end, CHUNK_BYTES):
+                count = min(CHUNK_BYTES, part.end - at)
+                await response.write(await asyncio.to_thread(os.pread, checkpoint.file.fileno(), count, at))
+        await response.write_eof()
+    return response

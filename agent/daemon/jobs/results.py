@@ -1,4 +1,4 @@
-"""Finds the result files of a finished job (implements ``agent.daemon.jobs.result_routes``)."""
+"""Finds a job's result files and its checkpoint (implements ``agent.daemon.jobs.result_routes``)."""
 
 import asyncio
 from collections.abc import Container, Mapping
@@ -10,14 +10,14 @@ from agent.daemon.api.logins import LOGIN, this_site
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.job_warnings import read_last_check
 from agent.daemon.jobs.observation import observe
-from agent.daemon.jobs.result_routes import Part
+from agent.daemon.jobs.result_routes import Checkpoint, Part
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.datasets.labelled_residency import require_current
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
-from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
+from agent.foundation.errors import AtollError, Busy, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, JobId, short
 from agent.logic.bundles.code_bundle import parse_bundle
 from agent.logic.federation.job_state_machine import JobMachine
@@ -25,7 +25,7 @@ from agent.logic.federation.rounds.early_stopping import result_of
 from agent.logic.federation.rounds.evaluation import PERSONAL, SiteEvaluation, SiteEvaluations, not_reached
 from agent.logic.federation.state.effect_queue import sources
 from agent.logic.federation.state.events import Observed
-from agent.logic.federation.state.job_register_transitions import NO_FINDINGS, JobValue
+from agent.logic.federation.state.job_register_transitions import NO_FINDINGS, JobValue, length_of
 from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS
 from agent.logic.site.site_events_and_effects import BlobDamaged, BlobStored
 from agent.logic.training.shard_selection import shared_data_of
@@ -36,6 +36,8 @@ from agent.wire.messagepack_codec import unpack
 
 SMALL_BLOB_S = 5.0
 """Longest time to fetch the sites' evaluations, while a person waits for the job's state."""
+CHECKPOINT_TRIES = 3
+"""Sites remove parameters two rounds later. A link that is too slow for that three times will stay so."""
 
 
 def export_id(job_id: str) -> JobId:
@@ -127,6 +129,32 @@ class AdminJobResults:
             )
         return await self._exported(machine, result_of(machine.job, value.best, value.parameters), part)
 
+    async def checkpoint(self, job: str) -> Checkpoint:
+        """See ``ResultOperations.checkpoint``."""
+        from agent.drivers.model_files.file_parts import FileOfParts, FilePart  # noqa: PLC0415 - loaded on first use
+        from agent.drivers.model_files.untied_parameters import untied  # noqa: PLC0415 - as above
+
+        machine = self._driver.site.site_jobs.find(job)
+        self._require_residency(machine.job)
+        await observe(self._driver, [machine], Observed())
+        for _ in range(CHECKPOINT_TRIES):
+            value = machine.value
+            if value is None or not value.round or value.parameters is None:
+                raise NotFound(f"{job} has no checkpoint", why="no round has been committed")
+            try:
+                path = await self._here(machine, value.parameters)
+                content = await asyncio.to_thread(untied, path) if machine.job.ties_once else None
+                content = content or FileOfParts(b"", [FilePart(path, 0, path.stat().st_size)])
+                return Checkpoint(value.round, value.parameters, content, path.open("rb", buffering=0))
+            except (AtollError, FileNotFoundError):
+                await observe(self._driver, [machine], Observed())
+                if machine.value is None or machine.value.parameters == value.parameters:
+                    raise
+        raise Busy(
+            f"the rounds of {job} replace its parameters faster than {this_site()} can fetch them",
+            mend=f"run the command at a site that trains, or after atoll job pause {job}",
+        )
+
     async def _parameters(self, machine: JobMachine, digest: Digest) -> Path:
         """As ``_here``, with each name of a tied weight, and with an error that says how to get parameters back."""
         from agent.daemon.jobs.tied_weights import store_untied  # noqa: PLC0415 - loaded on first use
@@ -176,8 +204,8 @@ class AdminJobResults:
         elif not (machine.is_over or is_resting):
             done = 0 if value is None else value.round - value.cycle.after
             raise Refused(
-                f"{job.id} is not over: {done} of {job.rounds} rounds are done",
-                mend=f"atoll job watch {job.id} follows it to its end",
+                f"{job.id} is not over: {done} of {length_of(job, value).rounds} rounds are done",
+                mend=f'atoll job watch {job.id} follows it to its end; start = "{job.id}:checkpoint" does not wait',
             )
         elif value is not None and value.cycle.failed_in_row and not value.completed_cycle:
             raise NotFound(f"{job.id} has no result", why=value.reason or "none of its cycles was completed")
@@ -187,6 +215,10 @@ class AdminJobResults:
                 why="it ended before its first round"
                 + (f": {value.reason}" if value is not None and value.reason else ""),
             )
+        self._require_residency(job)
+        return value
+
+    def _require_residency(self, job: Job) -> None:
         site = self._driver.site
         if not site.site_jobs.may_hold(job, site.me):
             raise Refused(
@@ -194,7 +226,6 @@ class AdminJobResults:
                 why=f"its residency is {', '.join(job.residency)}, the site is in {site.identity.claims.jurisdiction}",
                 mend="run the command at a site that is there",
             )
-        return value
 
     async def _here(self, machine: JobMachine, digest: Digest) -> Path:
         """Path of the blob's file, verified; fetches the blob if this site lacks it."""

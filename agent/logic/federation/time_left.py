@@ -47,12 +47,15 @@ class TimeLeft:
         """Forget the open round's start: a pause is no part of its pace."""
         self._since, self._reports = None, []
 
-    def left_s(self, rounds: int, now: float) -> float | None:
-        """Seconds until the last of ``rounds`` ends; None if that is not known."""
+    def left_s(self, rounds: int, now: float, recorded_s: float | None = None) -> float | None:
+        """Seconds until the last of ``rounds`` ends; None if that is not known.
+
+        ``recorded_s``: the usual length of a round as the aggregators have measured it, if they have.
+        """
         if self._round is None or self._round >= rounds:
             return None
-        if self._took_s:
-            round_s = median(self._took_s)
+        if recorded_s or self._took_s:
+            round_s = recorded_s or median(self._took_s)
             open_s = round_s if self._since is None else round_s - (now - self._since)
         elif self._reports and self._reports[-1][0] - self._reports[0][0] >= DONE_MIN:
             (first, first_at), (last, last_at) = self._reports

@@ -9,6 +9,10 @@ from agent.foundation.json_object import JsonObject
 from agent.wire.answers.privacy import JobProtection
 from agent.wire.answers.status import JobBrief
 
+ROUND_HEADER = "Atoll-Round"
+PARAMETERS_HEADER = "Atoll-Parameters"
+"""These come with a checkpoint: the round that has made it, and its digest."""
+
 
 class JobState(JobBrief):
     """What every answer about a job begins with. ``round`` counts the committed rounds.
@@ -30,12 +34,82 @@ class JobState(JobBrief):
     """Of this site."""
 
 
+class Rates(JsonObject):
+    """How a job or a site trains (``agent.logic.federation.training_pace``); None where that was not measured."""
+
+    train_loss: float | None
+    unit: str | None
+    """``tokens`` or ``samples``."""
+    per_s: float | None
+    """Of a job: in the rounds' whole time. Of a site: while it trains."""
+    training_share: float | None
+    """The share of the time that is spent training, 0 to 1; of a job, the mean over its sites."""
+
+
+class SiteFigures(Rates):
+    """How one site or region trains."""
+
+    name: str
+
+
+class RoundFigures(Rates):
+    """How a job has trained in one round or a few."""
+
+    round_s: float | None
+    step: int | None
+    """The global step after them."""
+    epochs_done: float | None
+    """Passes over the shared dataset."""
+    sites: list[SiteFigures]
+
+
+class Training(RoundFigures):
+    """How a job has trained in its last rounds."""
+
+    held_out_loss: float | None
+    epochs: int | None
+    """The passes after which it ends."""
+
+
+class Curves(JsonObject):
+    """A job's or a site's ``Rates`` in each of the rounds of ``JobCurves``."""
+
+    name: str
+    train_loss: list[float | None]
+    per_s: list[float | None]
+    training_share: list[float | None]
+
+
+class JobCurves(JsonObject):
+    """The training figures of some rounds from the whole of a job."""
+
+    rounds: list[int]
+    whole: Curves
+    sites: list[Curves]
+    held_out_loss: list[list[float]]
+    """Pairs of a round and the loss after it."""
+
+
+class OpenTraining(Rates):
+    """This site's training so far in the open round."""
+
+    steps: int
+
+
+class OpenUpdates(JsonObject):
+    """The updates of the open round, as its aggregator knows them."""
+
+    arrived: int
+    expected: int
+
+
 class JobProgress(JsonObject):
     """How far a job is; None where that is not known."""
 
     trained: float | None = None
     """The share of this site's present training."""
     left_s: float | None = None
+    training_here: OpenTraining | None = None
 
 
 class Measurements(JsonObject):
@@ -160,6 +234,9 @@ class JobOutcome(MetricNotes):
 class JobSummary(JobState, JobOutcome, JobProgress):
     """What the whole job and a change of it have in common."""
 
+    training: Training | None = None
+    updates: OpenUpdates | None = None
+
 
 class SiteMetrics(JsonObject):
     """What one site or region has measured."""
@@ -232,6 +309,7 @@ class RoundRow(RoundOmissions, MeasuredRound):
     contributions: str
     committed_at: float | None
     counted: list[CountedUpdate]
+    training: RoundFigures | None = None
 
 
 class ParticipantRow(JsonObject):
@@ -341,12 +419,25 @@ class JobWarnings(JsonObject):
 
 
 class JobDetails(JobSummary, JobSites, JobWarnings):
-    """``GET /1/jobs/{job}``."""
+    """``GET /1/jobs/{job}``.
+
+    With ``?updates=N`` it has only as many of the last rounds as hold about N updates, and with ``&until=R`` those up
+    to round R.
+    """
 
     waiting_for: str = ""
     rounds_done: list[RoundRow]
     final_sites: Sequence[SiteMetrics] = ()
     """What each site has found of the last parameters."""
+    curves: JobCurves | None = None
+    """Only for the web UI."""
+
+
+class SavedCheckpoint(JsonObject):
+    """The key ``checkpoint`` of the ``job.json`` that lies beside one."""
+
+    round: int
+    parameters: str
 
 
 class JobColumn(JsonObject):

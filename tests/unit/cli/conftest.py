@@ -28,6 +28,7 @@ from agent.daemon.storage.catalog_listing import AdminCatalog
 from agent.daemon.trust.join_server import TokenRequest
 from agent.daemon.trust.log_commands import AdminTrust
 from agent.daemon.upgrades.status import AdminUpgrade
+from agent.drivers.model_files.file_parts import FileOfParts, FilePart
 from agent.drivers.system import keystore
 from agent.features.alerts.daemon.alerting import Alerting
 from agent.foundation.errors import AtollError, NotFound
@@ -230,14 +231,14 @@ class CannedSite:
     async def jobs(self) -> list[JobRow]:
         return [JobRow.read(_row("digits-00000001"))]
 
-    async def job(self, job: str) -> Json:
+    async def job(self, job: str, **_page: int) -> Json:
         if job != "digits-00000001":
             raise NotFound(f"no job {job}", mend="`atoll job list` shows them")
         counted = [{"site": SITE, "name": "berlin", "samples": 600, "update": "ef" * 32}]
         return _row(
             job,
             committee=["berlin", "paris", "rome"],
-            value={"round": 1},
+            value={"round": 1, "parameters": "12" * 32},
             **self.job_troubles,
             participants=[{"site": SITE, "name": "berlin", "state": self.standing, "reason": ""}],
             rounds_done=[
@@ -260,6 +261,14 @@ class CannedSite:
         if isinstance(found, AtollError):
             raise found
         return found
+
+    async def checkpoint(self, job: str) -> result_routes.Checkpoint:
+        """The file ``results["checkpoint"]``, as that of round 1."""
+        self.asked.append(("checkpoint", job))
+        if (path := self.results.get("checkpoint")) is None:
+            raise NotFound(f"{job} has no checkpoint")
+        content = FileOfParts(b"", [FilePart(path, 0, path.stat().st_size)])
+        return result_routes.Checkpoint(1, bytes.fromhex("12" * 32), content, path.open("rb"))
 
     def explain(self, model: str, residency: Sequence[str], application: str) -> Json:
         here = {"site": "abababab", "name": "berlin", "is_local": True, "jurisdiction": "DE"}

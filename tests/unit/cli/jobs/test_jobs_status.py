@@ -184,7 +184,7 @@ def test_who_took_part_and_was_not_counted_is_said_in_one_line(
         {**ROUND, "round": number, "left_out": left} for number, left in ((1, missed[:1]), (2, missed[1:]), (3, []))
     ]
 
-    async def job(name: str) -> dict[str, Any]:
+    async def job(name: str, **_page: int) -> dict[str, Any]:
         return {**change("finished", 3), "id": name, "committee": [], "participants": [], "rounds_done": rows}
 
     monkeypatch.setattr(canned, "job", job)
@@ -325,7 +325,7 @@ def test_a_job_is_listed_and_shown_with_its_own_metrics(
     row = {**change("running", 1, metrics=OWN, left_s=600.0), "recipe": "code", "dataset": "d"}
     rounds = [{**ROUND, "round": 1, "accuracy": None, "metrics": OWN, "counted": counted}]
 
-    async def job(name: str) -> dict[str, Any]:
+    async def job(name: str, **_page: int) -> dict[str, Any]:
         return {**row, "id": name, "committee": [], "participants": [], "rounds_done": rounds}
 
     monkeypatch.setattr(canned, "job", job)

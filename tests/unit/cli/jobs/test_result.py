@@ -138,7 +138,7 @@ CLASHING = {"epoch": 3.5, "auc a": 0.25, "auc_a": 0.5}
 def regression(canned: "CannedSite", monkeypatch: pytest.MonkeyPatch) -> None:
     """A job of two rounds that knows no accuracy; its best round is the second."""
 
-    async def job(name: str) -> dict[str, object]:
+    async def job(name: str, **_page: int) -> dict[str, object]:
         counted = [{"name": "berlin", "samples": 7, "train_s": 1.5, "mae": 8.0}]
         rounds = [
             {
@@ -205,3 +205,23 @@ def test_a_file_that_is_named_like_a_metric_is_left_alone(atoll: "Atoll", tmp_pa
     (tmp_path / "mae.svg").write_text("mine")
     assert "holds mae.svg already" in atoll("job", "result", ID, "--out", tmp_path).err
     assert (tmp_path / "mae.svg").read_text() == "mine"
+
+
+def test_a_running_job_gives_its_checkpoint_but_no_file_that_a_script_waits_for(ended, atoll, tmp_path):
+    ended.job_troubles, ended.results["checkpoint"] = {"state": "running"}, ended.results["final"]
+    found = atoll("job", "result", ID, "--out", tmp_path / "out")
+    assert found.code == 1
+    assert "the checkpoint of round 1 is in" in found.err
+    assert names(tmp_path / "out") == ["checkpoint"]
+    assert (tmp_path / "out/checkpoint/checkpoint.safetensors").read_bytes() == b"final" * 1000
+
+    found = atoll("job", "result", ID, "--out", tmp_path / "out", "--checkpoint", "--json")
+    assert (found.code, json.loads(found.out)["checkpoint"]["round"]) == (0, 1)
+    assert ended.asked == [("checkpoint", ID)], "the same round is not downloaded again"
+
+
+def test_without_a_checkpoint_the_flag_does_not_hide_the_failure(ended, atoll, tmp_path):
+    ended.job_troubles = {"state": "running"}
+    found = atoll("job", "result", ID, "--out", tmp_path / "out", "--checkpoint")
+    assert found.code == 1
+    assert "has no checkpoint" in found.err

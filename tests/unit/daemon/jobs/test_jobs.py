@@ -18,8 +18,15 @@ from agent.wire.mesh_calls import CohortReport
 
 class Driver:
     def __init__(self) -> None:
-        self.machine = SimpleNamespace(is_over=False, vacant_s=lambda _: None)
-        self.site = SimpleNamespace(site_jobs=SimpleNamespace(find=lambda _: self.machine))
+        self.machine = SimpleNamespace(
+            is_over=False,
+            vacant_s=lambda _: None,
+            value=None,
+            aggregation=None,
+            job=SimpleNamespace(id="job", is_paused=False),
+            participant=SimpleNamespace(progress=None),
+        )
+        self.site = SimpleNamespace(site_jobs=SimpleNamespace(find=lambda _: self.machine, region=lambda _: None))
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         self.changed = changed
@@ -31,6 +38,7 @@ async def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(monkeypa
     monkeypatch.setattr(jobs, "observe", AsyncMock())
     driver, now = Driver(), {"round": 0, "reason": "", "activity": ""}
     operations = AdminJobs(driver.site, driver, None, None, None, None, dict, None)  # type: ignore[arg-type]
+    operations.figures = Mock(of_job=AsyncMock())
     monkeypatch.setattr(operations, "_watched_state", lambda *_: dict(now))
 
     async def run() -> list[Any]:

@@ -1,0 +1,109 @@
+"""Formats how fast a job trains. A figure that is not known is left out of a line, and is a dash in a table."""
+
+from collections.abc import Sequence
+
+from agent.cli.jobs.metrics_formatting import number
+from agent.cli.shared.output import clean, print_table
+from agent.wire.answers.jobs import JobSummary, Rates, RoundFigures, RoundRow, SiteFigures, Training
+
+SITES_LISTED = 20
+"""Of more sites, the half of this number that train for the least and for the most time are listed."""
+TITLES = {
+    "step": "step",
+    "train_loss": "training loss",
+    "tokens_per_s": "tokens/s",
+    "samples_per_s": "samples/s",
+    "training_share": "time training",
+}
+"""The columns of ``atoll job show``, by the names of ``named_figures``."""
+
+
+def named_figures(figures: Rates | None) -> dict[str, float]:
+    """Return the known figures by the names that they have in CSV files, TensorBoard and MLflow."""
+    if figures is None:
+        return {}
+    found = {
+        "train_loss": figures.train_loss,
+        f"{figures.unit}_per_s": figures.per_s,
+        "training_share": figures.training_share,
+    }
+    if isinstance(figures, RoundFigures):
+        found |= {"step": figures.step, "epochs_done": figures.epochs_done, "round_s": figures.round_s}
+    return {name: value for name, value in found.items() if value is not None}
+
+
+def figure_names(figures: Sequence[Rates | None]) -> list[str]:
+    """Return the names of all figures that are known in any of these, each once."""
+    return list(dict.fromkeys(name for known in figures for name in named_figures(known)))
+
+
+def columns_of(rounds: Sequence[RoundRow]) -> list[str]:
+    """Return the keys of ``TITLES`` for which one of the rounds has a figure."""
+    names = figure_names([row.training for row in rounds])
+    return [name for name in TITLES if name in names]
+
+
+def cell(figures: Rates | None, name: str) -> str:
+    """Return one of ``named_figures`` as text."""
+    value = named_figures(figures).get(name)
+    if value is None or name == "train_loss":
+        return number(value)
+    if name == "training_share":
+        return f"{value:.0%}"
+    return f"{value:,.0f}" if name == "step" else _rate(value)
+
+
+def _rate(per_s: float) -> str:
+    return f"{per_s:,.0f}" if per_s >= 100 else f"{per_s:.3g}"  # noqa: PLR2004 - three digits
+
+
+def rates_in_words(rates: Rates) -> list[str]:
+    """Return a phrase for each known figure."""
+    phrases = []
+    if rates.train_loss is not None:
+        phrases.append(f"training loss {number(rates.train_loss)}")
+    if rates.per_s is not None:
+        phrases.append(f"{_rate(rates.per_s)} {clean(rates.unit)}/s")
+    if rates.training_share is not None:
+        phrases.append(f"training {rates.training_share:.0%} of the time")
+    return phrases
+
+
+def training_in_words(training: Training | None) -> list[str]:
+    """As ``rates_in_words``, for the whole job."""
+    if training is None:
+        return []
+    phrases = [f"step {training.step:,}"] if training.step else []
+    if training.epochs_done is not None:
+        phrases.append(f"epoch {training.epochs_done:.2f}" + (f"/{training.epochs}" if training.epochs else ""))
+    return phrases + rates_in_words(training)
+
+
+def open_round_in_words(job: JobSummary) -> list[str]:
+    """Return what is known of the round that is not committed yet."""
+    phrases = []
+    if job.trained:
+        phrases.append(f"{job.trained:.0%} of round {job.round + 1} trained here")
+    if (here := job.training_here) is not None:
+        phrases.append(f"({', '.join([f'{here.steps:,} steps', *rates_in_words(here)])})")
+    if (updates := job.updates) is not None and updates.arrived:
+        phrases.append(f"{updates.arrived} of {updates.expected} updates have arrived")
+    return phrases
+
+
+def least_busy_first(sites: Sequence[SiteFigures]) -> list[SiteFigures]:
+    """Return the sites of which a figure is known, those that wait most first."""
+    return sorted(filter(named_figures, sites), key=lambda site: site.training_share or 0.0)
+
+
+def print_sites(training: Training | None) -> None:
+    """Print each site's figures in the last rounds."""
+    sites = least_busy_first(training.sites) if training else []
+    if not sites:
+        return
+    half, omitted = SITES_LISTED // 2, len(sites) - SITES_LISTED
+    names = [name for name in TITLES if name in figure_names(sites)]
+    rows = [(site.name, *(cell(site, name) for name in names)) for site in sites]
+    if omitted > 0:
+        rows[half:-half] = [(f"({omitted} more, see --json)", *["..."] * len(names))]
+    print_table(("site, in the last rounds", *(TITLES[name] for name in names)), rows, nothing="")

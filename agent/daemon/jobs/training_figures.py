@@ -1,0 +1,172 @@
+"""Puts the figures of ``agent.logic.federation.training_pace`` into answers, and reads the rounds that they need."""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+
+from agent.drivers.blobs.blob_store import BlobStore
+from agent.foundation.errors import AtollError
+from agent.foundation.ids import Digest, SiteId
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.state.job_register_transitions import Contributions, blob_digest, length_of
+from agent.logic.federation.training_pace import (
+    RoundWork,
+    SitePace,
+    lengths_s,
+    measure,
+    read_work,
+    recent_rounds,
+    recent_work,
+)
+from agent.wire.answers.jobs import Curves, JobCurves, Rates, RoundFigures, RoundRow, SiteFigures, Training
+from agent.wire.messagepack_codec import unpack
+
+UPDATES_KEPT = 50_000
+"""About 20 MB: the curves of a job of 200 sites, which are made again after each round."""
+POINTS_MAX = 200
+"""More than a curve on a screen can show."""
+POINTS_MIN = 10
+
+
+class TrainingFigures:
+    """The training figures of the jobs that one site knows."""
+
+    def __init__(self, blobs: BlobStore, name: Callable[[SiteId], str]) -> None:
+        """``name`` returns a site's name."""
+        self._blobs, self._name = blobs, name
+        self._kept: OrderedDict[Digest, RoundWork] = OrderedDict()
+        self._updates_kept = 0
+        self._last_curves: tuple[object, JobCurves] | None = None
+        """With what they were made from, since a page asks every second."""
+
+    def of_running_job(self, machine: JobMachine, region: JobMachine | None) -> Training | None:
+        """As ``of_job``, without reading the disk; None for a job that is over."""
+        return self._training(machine, recent_work(machine.history), recent_work(region.history) if region else [])
+
+    async def of_job(self, machine: JobMachine, region: JobMachine | None) -> Training | None:
+        """Return the figures of the job's last rounds; None if this site knows no round.
+
+        ``region``: the machine of this site's region, whose sites are listed too.
+        """
+        of_region = await self._read(region, recent_rounds(region.history)) if region else []
+        return self._training(machine, await self._read(machine, recent_rounds(machine.history)), of_region)
+
+    async def add_to_rounds(self, machine: JobMachine, rows: Sequence[RoundRow]) -> None:
+        """Give each row the figures of its round."""
+        figures = await asyncio.to_thread(self._by_round, await self._read(machine, [row.round for row in rows]))
+        for row in rows:
+            row.training = figures.get(row.round)
+
+    async def curves(self, machine: JobMachine) -> JobCurves:
+        """Return the figures of rounds that are spread over the whole job, with the first and the last."""
+        known, final = machine.history.rounds, machine.value.final if machine.value else None
+        last = max(known, default=0)
+        state = (known[last].contributions if known else None, len(known), final)
+        if self._last_curves is not None and self._last_curves[0] == state:
+            return self._last_curves[1]
+        sites = max((len(work.updates) for work in await self._read(machine, [last])), default=0)
+        points = max(POINTS_MIN, min(POINTS_MAX, UPDATES_KEPT // 2 // max(1, sites)))
+        stride = 1
+        while last > stride * points:
+            stride *= 2  # so that the rounds which were read before are still among them
+        rounds = await self._read(machine, sorted({1, *range(stride, last, stride), last}))
+        curves = await asyncio.to_thread(self._curves, rounds)
+        if final is not None and (loss := dict(final.all_metrics).get("loss")) is not None:
+            curves.held_out_loss.append([final.round, loss])
+        self._last_curves = state, curves
+        return curves
+
+    def _curves(self, rounds: Sequence[RoundWork]) -> JobCurves:
+        figures = self._by_round(rounds)
+        by_name = [{site.name: site for site in of_round.sites} for of_round in figures.values()]
+        names = sorted({name for sites in by_name for name in sites})
+        return JobCurves(
+            rounds=[*figures],
+            whole=_lines("all sites", [*figures.values()]),
+            sites=[_lines(name, [sites.get(name) for sites in by_name]) for name in names],
+            held_out_loss=[[work.round - 1, work.held_out_loss] for work in rounds if work.held_out_loss is not None],
+        )
+
+    def _by_round(self, rounds: Sequence[RoundWork]) -> dict[int, RoundFigures]:
+        took_s = lengths_s(rounds)
+        return {work.round: self._figures([work], took_s) for work in rounds}
+
+    def _training(self, machine: JobMachine, rounds: list[RoundWork], of_region: list[RoundWork]) -> Training | None:
+        if not rounds:
+            return None
+        training = Training.merge(self._figures(rounds, lengths_s(rounds)))
+        training.sites += self._sites(measure(of_region, lengths_s(of_region)).sites)
+        final = machine.value.final if machine.value else None
+        training.held_out_loss = dict(final.all_metrics).get("loss") if final else rounds[-1].held_out_loss
+        training.epochs = length_of(machine.job, machine.value).passes or None
+        return training
+
+    def _figures(self, rounds: Sequence[RoundWork], took_s: dict[int, float]) -> RoundFigures:
+        pace = measure(rounds, took_s)
+        return RoundFigures(
+            train_loss=pace.train_loss,
+            unit=pace.unit,
+            per_s=pace.per_s,
+            training_share=pace.training_share,
+            round_s=pace.round_s,
+            step=rounds[-1].step,
+            epochs_done=rounds[-1].passes,
+            sites=self._sites(pace.sites),
+        )
+
+    def _sites(self, sites: Iterable[SitePace]) -> list[SiteFigures]:
+        rows = (
+            SiteFigures(
+                name=f"region {site.region}" if site.region else self._name(site.site),
+                train_loss=site.train_loss,
+                unit=site.unit,
+                per_s=site.per_s,
+                training_share=site.training_share,
+            )
+            for site in sites
+        )
+        return sorted(rows, key=lambda row: row.name)
+
+    async def _read(self, machine: JobMachine, numbers: Iterable[int]) -> list[RoundWork]:
+        """Return those of the rounds whose records are here and intact."""
+        known = machine.history.rounds
+        digests = [known[number].contributions for number in numbers if number in known]
+        found = {digest: self._kept[digest] for digest in digests if digest in self._kept}
+        if missing := [digest for digest in digests if digest not in found]:
+            found |= await asyncio.to_thread(self._read_files, missing)
+        for digest, work in found.items():
+            self._keep(digest, work)
+        return [found[digest] for digest in digests if digest in found]
+
+    def _read_files(self, digests: Iterable[Digest]) -> dict[Digest, RoundWork]:
+        found = {}
+        for digest in digests:
+            try:
+                data = self._blobs.path(digest).read_bytes()
+                if blob_digest(data) == digest:
+                    found[digest] = read_work(unpack(Contributions, data))
+            except (AtollError, OSError):
+                continue  # such as after a restore, which brings back the rows only; the figures are unknown
+        return found
+
+    def _keep(self, digest: Digest, work: RoundWork) -> None:
+        if digest not in self._kept:
+            self._kept[digest] = work
+            self._updates_kept += 1 + len(work.updates)
+        self._kept.move_to_end(digest)
+        while self._updates_kept > UPDATES_KEPT:
+            self._updates_kept -= 1 + len(self._kept.popitem(last=False)[1].updates)
+
+
+def _lines(name: str, points: Sequence[Rates | None]) -> Curves:
+    return Curves(
+        name=name,
+        train_loss=[_rounded(point.train_loss if point else None) for point in points],
+        per_s=[_rounded(point.per_s if point else None) for point in points],
+        training_share=[_rounded(point.training_share if point else None) for point in points],
+    )
+
+
+def _rounded(value: float | None) -> float | None:
+    """Further digits would triple the size of the answer."""
+    return None if value is None else float(f"{value:.5g}")
