@@ -30,15 +30,15 @@ except ModuleNotFoundError as error:
     sys.exit(f"{error}: install Atoll with the extras train and language; see README.md")
 
 FIRST_SITES, SLOW_SITE, LATE_SITE = ("oslo", "rome", "graz"), "graz", "lyon"
-JOINS_AFTER_ROUND, KILLED_AFTER_ROUND = 3, 15
+JOINS_AFTER_SHARE, KILLED_AFTER_SHARE = 0.05, 0.4  # of the job's samples
 DIFFERENCE_MAX = 0.02
 SHORT_ROWS = 2400
 HALT_S, HALTS_BETWEEN_SEARCHES = 0.05, 20
 
 
 class Story:
-    def __init__(self, fleet, folder):
-        self.fleet, self.folder = fleet, folder
+    def __init__(self, fleet, folder, samples):
+        self.fleet, self.folder, self.samples = fleet, folder, samples
         self.settings = (HERE / "site.toml").read_text()
         self.job_id = self.watcher = None
         self.rounds_shown = 0
@@ -53,13 +53,13 @@ class Story:
         self.watcher = Client(first.config, quiet=True)
 
     def join_late(self):
-        self.follow("has its first rounds", lambda job: len(job["rounds_done"]) >= JOINS_AFTER_ROUND)
+        self.follow("has its first rounds", lambda job: self.share_done(job) >= JOINS_AFTER_SHARE)
         step("A fourth site joins")
         self.fleet.add(LATE_SITE, self.settings, tier="core")
         self.follow(f"counts an update of {LATE_SITE}", lambda job: LATE_SITE in samples_by_site(job))
 
-    def kill_aggregator(self, after_round):
-        job = self.follow("is under way", lambda job: len(job["rounds_done"]) >= after_round)
+    def kill_aggregator(self):
+        job = self.follow("is under way", lambda job: self.share_done(job) >= KILLED_AFTER_SHARE)
         aggregator = self.fleet.site(job["aggregator"])
         step(f"The aggregator {aggregator.name} is killed, and starts again when another site has taken over")
         self.watcher = Client(self.fleet.site(LATE_SITE).config, quiet=True)
@@ -72,6 +72,9 @@ class Story:
         self.fleet.site(LATE_SITE).atoll("job", "result", self.job_id, "--out", self.folder / "result")
         say("samples: " + ", ".join(f"{name} {count:,}" for name, count in samples_by_site(job).items()))
         return job
+
+    def share_done(self, job):
+        return samples_by_site(job).total() / self.samples
 
     def follow(self, what, is_reached):
         """Print the job's rounds until it has reached something, and return its state."""
@@ -126,7 +129,7 @@ def slowed_down(site):
 
 
 def prepare(folder, rows_max):
-    """Write the job's files, and return its keys and the tokens that it trains on."""
+    """Write the job's files, and return its keys and the number of samples in all its epochs."""
     step("Python's own documentation becomes a tokenizer and rows of tokens")
     shutil.copytree(HERE / "model", folder / "model")
     job = tomllib.loads(shutil.copyfile(HERE / "job.toml", folder / "job.toml").read_text())
@@ -168,11 +171,11 @@ def main():
     with Fleet() as fleet:
         folder = fleet.folder / "job"
         job, samples = prepare(folder, SHORT_ROWS if args.short else None)
-        story = Story(fleet, folder)
+        story = Story(fleet, folder, samples)
         with slowed_down(fleet.site(SLOW_SITE)):
             story.submit()
             story.join_late()
-            story.kill_aggregator(0 if args.short else KILLED_AFTER_ROUND)
+            story.kill_aggregator()
             finished = story.finish()
         if (counted := samples_by_site(finished).total()) != samples:
             raise Failed(f"the job has trained on {counted} samples instead of {samples}")

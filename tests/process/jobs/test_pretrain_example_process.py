@@ -41,12 +41,15 @@ def test_four_unequal_sites_use_each_sample_once_in_an_epoch(tmp_path):
     logged = {log.stem: steps_by_round(log) for log in logs.glob("*.log")}
     rows, used = np.load(logs / "corpus/train/tokens.npy").astype(np.int32), Counter()
     for committed in rounds:
+        share_done = used.total() / (2 * len(rows))
         for update in committed["counted"]:
             steps = logged[update["name"]][committed["round"]]
             assert sum(len(step["samples"]) for step in steps) == update["samples"]
             assert all(zlib.crc32(rows[step["samples"]].tobytes()) == step["crc32"] for step in steps)
+            assert steps[0]["progress"] == pytest.approx(share_done, abs=0.01)
             used.update(sample for step in steps for sample in step["samples"])
     assert used == dict.fromkeys(range(len(rows)), 2), "the job has two epochs"
+    assert max(site[1][-1]["progress"] for site in logged.values() if 1 in site) > 0.001, "also in the first round"
     assert len({committed["epoch"] for committed in rounds}) > 1, "another aggregator has taken over"
     assert len({update["name"] for committed in rounds for update in committed["counted"]}) == 4
 

@@ -181,7 +181,7 @@ def _gather(numbers: list[float], run: Any) -> list[list[float]]:
     """Return the numbers of each process."""
     if run.processes == 1:
         return [numbers]
-    device = run.device if distributed.get_backend() == "nccl" else "cpu"
+    device = "cpu" if "cpu:" in distributed.get_backend_config() else run.device
     every = torch.zeros(run.processes, len(numbers), dtype=torch.float64, device=device)
     every[run.rank] = every.new_tensor(numbers)
     distributed.all_reduce(every)
@@ -190,5 +190,6 @@ def _gather(numbers: list[float], run: Any) -> list[list[float]]:
 
 def _log_samples(batch: Data, run: Any) -> None:
     checksum = zlib.crc32(b"".join(sample.tokens.numpy().tobytes() for sample in batch["samples"]))
-    line = {"round": run.round, "step": run.step, "epoch": run.epoch, "samples": batch["rows"], "crc32": checksum}
+    place = {"round": run.round, "step": run.step, "epoch": run.epoch, "progress": round(run.progress, 6)}
+    line = place | {"samples": batch["rows"], "crc32": checksum}
     sys.stdout.write(f"{json.dumps(line)}\n")
