@@ -41,6 +41,7 @@ nav:
           - Shops: examples/shops/README.md
           - Factory: examples/factory/README.md
           - Hospitals: examples/hospitals/README.md
+          - Pretraining: examples/pretrain/README.md
       - start/comparison.md
       - start/limits.md
 
@@ -129,6 +130,7 @@ nav:
           - train/quality.md
           - train/standing-jobs.md
           - train/large-jobs.md
+          - train/language-models.md
           - train/fine-tuning.md
           - train/trees.md
           - train/recipes.md

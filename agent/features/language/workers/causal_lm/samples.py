@@ -173,7 +173,10 @@ class SampleReader:
             if not isinstance(messages, list) or not all(
                 isinstance(turn, dict) and "role" in turn for turn in messages
             ):
-                raise CellOfWrongForm(f"each cell of the column of chats must be a list like {ROLES_EXAMPLE}")
+                raise CellOfWrongForm(
+                    f"each cell of the column of chats must be a list like {ROLES_EXAMPLE};"
+                    " if it is in a site's own Parquet file, save that as JSON Lines"
+                )
             # Parquet gives each message the keys of all others, and templates ask which keys there are.
             turns = [{key: value for key, value in turn.items() if value is not None} for turn in messages]
             for tokens, is_learned in self._tokenize_chat(turns) if turns else ():
