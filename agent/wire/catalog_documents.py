@@ -517,6 +517,8 @@ class Job(Body):
     """The totals that ``atoll job extend`` asks for (``agent.logic.federation.job_extension``); they are no terms."""
     ties_once: bool = omitted(False)
     """The first parameters have a tied weight once, and all later ones follow them. Older trainers refuse those."""
+    takes_run: bool = omitted(False)
+    """Its code's ``train`` takes ``run``, which older sites cannot give it."""
 
     @property
     def shared_name(self) -> str:
@@ -530,8 +532,9 @@ class Job(Body):
 
     @property
     def is_split(self) -> bool:
-        """Whether it has a shared dataset or a length of rounds, which older sites would ignore (``SplitJob``)."""
-        return bool(self.shared_name or self.shared_data or self.round_steps or self.round_seconds or self.passes)
+        """Whether it has a shared dataset, a length of rounds or ``run``; older sites know none (``SplitJob``)."""
+        has_length = self.round_steps or self.round_seconds or self.passes
+        return bool(self.shared_name or self.shared_data or has_length or self.takes_run)
 
     @property
     def optional_recipe(self) -> str:

@@ -31,6 +31,7 @@ from agent.cli.jobs.result import ABOUT
 from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import prepared_start
 from agent.cli.jobs.submit import FILE_BYTES_MAX
+from agent.cli.jobs.train_signature import takes_run
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
@@ -134,7 +135,7 @@ def try_job(args: argparse.Namespace) -> int:
             print("regions are not simulated: all sites are averaged together")
         job = replace(spec, start="").job(identifier=JobId(spec.name), committee=())
         replaced = _replaced(args, spec, raw, has_predict=code is not None and code.has_predict)
-        job = replace(job, contract=replaced.contract)
+        job = replace(job, contract=replaced.contract, takes_run=takes_run(code))
         base_path, start_path = base.path if base else None, start.path if start else None
         sample = sample if shared is None else shared_data_of(job)
         return asyncio.run(_try(job, bundle, base_path, wheels, sample, args, start_path, replaced, shared))

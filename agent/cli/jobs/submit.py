@@ -20,6 +20,7 @@ from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import Start, check_start_fits, prepared_start
 from agent.cli.jobs.status import ENDED, follow
+from agent.cli.jobs.train_signature import takes_run
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import check_can_publish, find_bodies, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient, Json
@@ -152,12 +153,18 @@ def _settle_older(caller: Caller, older: list[Job], *, replaces: bool) -> None:
 def _draft_job(client: AdminClient, raw: dict[str, Any], prepared: _PreparedJob) -> tuple[JobDraft, Job]:
     """Return the site's answer, and the job to sign."""
     start = prepared.start
-    flags = {"moves_classes": start and start.moves_classes, "by_publisher": prepared.is_publishers}
+    flags = {
+        "moves_classes": start and start.moves_classes,
+        "by_publisher": prepared.is_publishers,
+        "takes_run": takes_run(prepared.code),
+    }
     query = "&".join(f"{name}=1" for name, is_set in flags.items() if is_set)
     draft = JobDraft.read(client.post(f"/1/jobs/draft?{query}" if query else "/1/jobs/draft", raw))
     job = unpack_body(draft.body)
     if not isinstance(job, Job):
         raise UsageError("the agent's draft is not a job")
+    if flags["takes_run"] and not job.takes_run:
+        raise UsageError("this site runs an older Atoll, which gives train no run", mend="upgrade and restart it")
     if start and start.moves_classes:
         _warn(draft.start_warning if "start_warning" in draft else OLDER_AGENT)
         if not (draft.keeps_guard if "keeps_guard" in draft else job.evaluate_only):

@@ -588,7 +588,7 @@ class AdminJobs:
 
             raw = dict(await read_object(request))
             start_job = str(raw.pop("start_job", ""))
-            spec = parse_job_file(raw)
+            spec = replace(parse_job_file(raw), takes_run=bool(request.query.get("takes_run")))
             needs = Capability.PUBLISHERS if request.query.get("by_publisher") else Capability.BASE
             job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "", needs)
             moved = MovedStart()

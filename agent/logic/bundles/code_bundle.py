@@ -27,6 +27,8 @@ ROUND: Final = "round"
 """The optional parameter of ``train`` in which the site passes the round's number. Code submitted with earlier versions
 gets its default, or the job's value of that name, instead.
 """
+RUN: Final = "run"
+"""As ``ROUND``, for the object that holds the training's state between rounds (``agent.workers.training.run``)."""
 
 WORD_CHARS_MAX: Final = 32
 """The same limit as for the names of metrics."""

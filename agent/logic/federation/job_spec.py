@@ -254,6 +254,8 @@ class JobSpec:
     """Train again whenever the sites have new rows."""
     passes: int = 0
     """See ``Job.passes``; no key of the file."""
+    takes_run: bool = False
+    """See ``Job.takes_run``; no key of the file."""
 
     @property
     def shared_name(self) -> str:
@@ -263,7 +265,7 @@ class JobSpec:
     @property
     def is_split(self) -> bool:
         """See ``Job.is_split``."""
-        return bool(self.shared_name or self.round_steps or self.round_seconds)
+        return bool(self.shared_name or self.round_steps or self.round_seconds or self.takes_run)
 
     @property
     def is_protected(self) -> bool:
@@ -288,6 +290,7 @@ class JobSpec:
         """
         values = {field.name: getattr(self, field.name) for field in fields(Job) if field.name in _KEYS}
         values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0, "passes": self.passes}
+        values["takes_run"] = self.takes_run
         if self.trees:
             values |= self.trees.job_fields(self)
         values["privacy"] = replace(self.privacy.document(), group_column=self.protected_column)
@@ -393,7 +396,7 @@ def _keys() -> dict[str, DeclaredKey]:
         ]
         for name, key in document.items()
     }
-    keys = {name: key for name, key in keys_of(JobSpec).items() if name != "passes"}
+    keys = {name: key for name, key in keys_of(JobSpec).items() if name not in ("passes", "takes_run")}
     return {name: replace(key, notes=(*key.notes, *bounds.get(name, ()))) for name, key in keys.items()}
 
 

@@ -20,10 +20,10 @@ from typing import Any
 from torch import nn
 
 from agent.foundation.errors import AtollError
-from agent.logic.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, Words, keyword_arguments
-from agent.logic.bundles.site_parameters import RUN
+from agent.logic.bundles.code_bundle import CHECKPOINT, ROUND, RUN, CodeBundle, Words, keyword_arguments
 from agent.logic.training.code_report_filter import NEEDS_DATA, NO_ANSWERS, NO_MODEL
 from agent.logic.training.trainer_messages import AttemptFailed
+from agent.wire.catalog_documents import Job
 from agent.workers.bundles.bundle_module import BundleModule, forget_modules
 from agent.workers.bundles.torchvision_import import NO_OPERATORS, OPERATOR_CHECKS
 from agent.workers.data.column_table import ColumnTable
@@ -67,11 +67,13 @@ class JobCode:
             raise AttemptFailed("predict is no function", summary=NO_ANSWERS)
         return found
 
-    @property
-    def takes_run(self) -> bool:
+    def takes_run(self, job: Job) -> bool:
         """Whether ``train`` gets the site's ``Run``."""
         train = self.function("train")
-        return train is not None and RUN not in self.arguments and asks_for(train, RUN)
+        if train is None or RUN in self.arguments:
+            return False
+        # In a job of an earlier release, a decorator may pass a ``run`` of its own.
+        return asks_for(train, RUN) and (job.is_split or not hasattr(train, "__wrapped__"))
 
     @property
     def variables(self) -> list[object]:

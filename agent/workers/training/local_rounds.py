@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from agent.logic.bundles.site_parameters import RUN
+from agent.logic.bundles.code_bundle import RUN
 from agent.logic.training.code_report_filter import NEEDS_RUN, NO_BATCH, NO_LOOP, OWN_LOOP, RUN_WITH_EPSILON
 from agent.logic.training.trainer_messages import AttemptFailed, Rank, TrainRequest
 from agent.wire.catalog_documents import Job
@@ -84,10 +84,11 @@ class LocalRounds:
         self._job, self._code, self._folder, self._rank = job, code, folder, rank
         self._secret, self._private, self._advanced = secret, private, advanced
         self._own = code.function("train")
+        self.takes_run = code.takes_run(job)
         self._check_code()
         self.kept: KeptModel | None = None
         self.earlier = EarlierModels(keeps_state=not job.privacy.epsilon)
-        device = torch.device("cuda", rank.local) if code.takes_run and torch.cuda.is_available() else "cpu"
+        device = torch.device("cuda", rank.local) if self.takes_run and torch.cuda.is_available() else "cpu"
         self.run = Run(rank, torch.device(device))
         self._iterations: dict[int, Iteration] = {}
         self._last_round = 0
@@ -95,7 +96,7 @@ class LocalRounds:
     @property
     def keeps_model(self) -> bool:
         """Whether the model is built once. In jobs of earlier releases, code may rely on getting a new one."""
-        return self._code.takes_run or (self._own is None and self._job.is_split)
+        return self.takes_run or (self._own is None and self._job.is_split)
 
     def forget(self) -> None:
         """Drop the model and all that the code keeps, as a restart would."""
@@ -138,7 +139,7 @@ class LocalRounds:
 
     def _check_code(self) -> None:
         """The submission sees only a ``train`` that is written out in the source."""
-        job, takes_run = self._job, self._code.takes_run
+        job, takes_run = self._job, self.takes_run
         if self._own is not None and job.correction == "scaffold":
             raise AttemptFailed(OWN_LOOP, mend="leave out correction, or train", summary=OWN_LOOP)
         if takes_run and job.privacy.epsilon:

@@ -28,8 +28,7 @@ from agent.drivers.datasets.data_format_detection import PATH
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.training_extensions import load_recipes
 from agent.foundation.errors import Malformed, UsageError
-from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
-from agent.logic.bundles.site_parameters import RUN
+from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, RUN, CodeBundle, parse_bundle
 from agent.logic.training.built_in_metrics import all_metrics
 from agent.logic.training.code_report_filter import (
     BASE_DIFFERS,
@@ -591,7 +590,7 @@ class Trainer:
     @property
     def _leaves_placement_to_code(self) -> bool:
         """With several processes, a model may fit into the GPUs only once ``run.parallelize`` has sharded it."""
-        return self._rank.processes > 1 and self._loaded_code().takes_run
+        return self._rank.processes > 1 and self._local_rounds().takes_run
 
     def _build(self, table: ColumnTable | None, *, is_other: bool = False) -> nn.Module:
         """``is_other``: as for ``made_up_table``."""
@@ -736,7 +735,7 @@ class Trainer:
         if self._tables is None:
             raise UsageError("this trainer was given no data")
         is_kept, own = kept is not None and model is kept.model, code.function("evaluate")
-        device = self._device(None if self._has_predict or code.takes_run else own)
+        device = self._device(None if self._has_predict or self._local_rounds().takes_run else own)
         if self._leaves_placement_to_code:
             can_place = own is not None and not self._has_predict and asks_for(own, RUN)
             is_moved = not (can_place or is_placed(model)) and fits_whole(model, device)
@@ -748,7 +747,11 @@ class Trainer:
     def _compute_metrics(self, model: nn.Module, round_: int, run: Run | None) -> EvaluateReply:
         code, (_, held_out) = self._loaded_code(), self._loaded
         own, batch = code.function("evaluate"), self._prepared_job().batch
-        more = {RUN: run or self._local_rounds().run} if own and code.takes_run and asks_for(own, RUN) else {}
+        more = (
+            {RUN: run or self._local_rounds().run}
+            if own and self._local_rounds().takes_run and asks_for(own, RUN)
+            else {}
+        )
         self._seed("evaluate", round_)
         with code.reported(), torch.no_grad():
             if self._prepared_job().privacy.is_dp_sgd:

@@ -30,7 +30,11 @@ from causal_lm.recipe import Recipe
 
 recipe = Recipe(json.loads(Path("settings.json").read_bytes()))
 tokenizer = recipe.tokenizer
-model, load, train, evaluate = recipe.model, recipe.load, recipe.train, recipe.evaluate
+model, load, evaluate = recipe.model, recipe.load, recipe.evaluate
+
+
+def train(model, data, run):
+    recipe.train(model, data, run)
 '''
 USUAL_COLUMNS: Final = {"text": "text", "messages": "messages", "tokens": "tokens", "input_ids": "tokens"}
 """What a column of this name holds."""

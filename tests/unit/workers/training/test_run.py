@@ -285,3 +285,17 @@ def test_mistakes_are_explained(tmp_path, code, keys, text):
     with pytest.raises(AttemptFailed) as raised:
         Site(tmp_path, f"def train{code}", **keys).train(1)
     assert text in str(raised.value)
+
+
+def test_a_decorator_of_an_earlier_release_still_passes_its_own_run(tmp_path):
+    code = """
+import functools
+
+def tracked(function):
+    return functools.wraps(function)(lambda model, data: function(model, data, run="tracker"))
+
+train = tracked(lambda model, data, run: seen.append(run))
+"""
+    site = Site(tmp_path, code)
+    site.train(1)
+    assert site.seen == ["tracker"]

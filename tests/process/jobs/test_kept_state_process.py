@@ -1,0 +1,117 @@
+"""A ``train`` with ``run`` in a trainer of two confined processes."""
+
+import json
+from dataclasses import replace
+
+import pytest
+import pytest_asyncio
+import torch
+from safetensors.torch import load_file
+
+from agent.drivers.training.code_resource_monitor import LIMITS
+from agent.drivers.training.processes import Trainers
+from agent.drivers.training.trainer_client import JobFiles
+from agent.foundation.ids import JobId
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.training.trainer_messages import LocalData
+from tests.unit.workers.recipes_bench import JOB
+
+pytestmark = [pytest.mark.process, pytest.mark.asyncio(loop_scope="module")]
+
+MODEL = """
+import json, time, torch
+from pathlib import Path
+from torch import nn
+
+def model():
+    return nn.Linear(1, 1)
+
+def load(table):
+    return table["x"][:, None], 2 * table["x"][:, None]
+
+def note(run, found):
+    (Path.home() / f"seen-{run.round}-{run.rank}").write_text(json.dumps(found))
+"""
+DDP = """
+def train(model, data, run):
+    together = run.keep("ddp", lambda: nn.parallel.DistributedDataParallel(model))
+    optimizer = run.keep("optimizer", lambda: torch.optim.AdamW(model.parameters(), lr=0.1))
+    seen = []
+    for inputs, targets in run.batches(data):
+        seen.append(inputs.flatten().tolist())
+        loss = nn.functional.mse_loss(together(inputs), targets)
+        loss.backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        run.report(loss=loss, tokens=10 * len(inputs))
+    note(run, seen)
+"""
+UNEQUAL = """
+def train(model, data, run):
+    if run.round == 1:  # the second process's clock runs ahead
+        clock, ahead = time.monotonic, []
+        time.monotonic = lambda: clock() + 1000 * run.rank * len(ahead)
+        for _ in run.batches(data):
+            ahead.append(1)
+        time.monotonic = clock
+    else:  # its data end sooner
+        for _ in run.batches(iter(range(9 - 6 * run.rank))):
+            pass
+    note(run, run.step)
+"""
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def site(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("site")
+    (folder / "points.csv").write_text("x\n" + "".join(f"{number / 32}\n" for number in range(20)))
+    trainers = Trainers(jobs_dir=folder / "jobs", code_limits=replace(LIMITS, processes=2), kept_warm_s=600.0)
+    yield trainers, LocalData(str(folder / "points.csv"), holdout=0.2)
+    await trainers.close()
+
+
+async def train(site, folder, source, rounds, processes=2, **keys):
+    """Return the first parameters, the last round's result, and what each round and process has noted."""
+    trainers, data = site
+    job = replace(JOB, id=JobId("kept-00000001"), recipe="code", code=bytes(32), epochs=1, batch=4, **keys)
+    code = JobFiles(folder / "bundle")
+    files = (SourceFile("job.py", (MODEL + source).encode()),)
+    code.code.write_bytes(CodeBundle("job.py", files, processes=processes).packed())
+    base = await trainers.initialise(job, data, code)
+    first = load_file(base)
+    for round_ in range(1, rounds + 1):
+        made = await trainers.train(job, data, round_, base, 1, code=code)
+        base = made.update
+    notes = {path.name: json.loads(path.read_text()) for path in base.parent.glob("seen-*")}
+    last = load_file(base)
+    await trainers.release(job.id)
+    return first, last, made.work, notes
+
+
+async def test_two_processes_with_a_kept_wrapper_and_optimizer_equal_one_plain_loop(site, tmp_path):
+    first, last, work, notes = await train(site, tmp_path, DDP, 3, round_steps=3)
+    parts = [zip(notes[f"seen-{round_}-0"], notes[f"seen-{round_}-1"], strict=True) for round_ in (1, 2, 3)]
+    batches = [one + other for of_round in parts for one, other in of_round]
+    assert len({row for batch in batches[:4] for row in batch}) == 16, "the first pass has each row once"
+    model = torch.nn.Linear(1, 1)
+    model.load_state_dict(first)
+    optimizer = torch.optim.AdamW(model.parameters(), lr=0.1)
+    for batch in batches:
+        inputs = torch.tensor(batch)[:, None]
+        optimizer.zero_grad()
+        torch.nn.functional.mse_loss(model(inputs), 2 * inputs).backward()
+        optimizer.step()
+    torch.testing.assert_close(last, dict(model.state_dict()))
+    assert (work.amount, work.unit, work.steps) == (120, "tokens", 3)
+
+
+async def test_processes_stop_at_the_same_step_whatever_their_clocks_and_data(site, tmp_path):
+    *_, notes = await train(site, tmp_path, UNEQUAL, 2, round_seconds=2200.0)
+    assert notes == {"seen-1-0": 5, "seen-1-1": 5, "seen-2-0": 8, "seen-2-1": 8}
+
+
+async def test_the_default_loop_gives_two_processes_the_result_of_one(site, tmp_path):
+    _, alone, _, _ = await train(site, tmp_path, "", 2, processes=1, round_steps=3)
+    _, together, work, _ = await train(site, tmp_path, "", 2, round_steps=3)
+    torch.testing.assert_close(together, alone)
+    assert (work.amount, work.steps) == (12, 3)

@@ -1,0 +1,76 @@
+"""Which samples of a shared dataset a round reports as used."""
+
+import pytest
+
+from agent.logic.training.code_report_filter import NO_BATCH
+from agent.logic.training.trainer_messages import AttemptFailed, LoadRequest, LocalData, PrepareRequest
+from agent.wire.training_work import Span, first_samples
+from agent.workers.training.trainer import Trainer
+from tests.shard_files import numbered
+from tests.unit.workers.training.rounds_bench import Site, restored_torch  # noqa: F401
+
+SPANS = (Span(0, 1, 5, 7), Span(0, 0, 0, 10))
+LOAD = """
+def load(table):
+    if table.is_training:
+        seen.extend(table.sample_ids.tolist())
+    numbers = table["number"][:, None] / 50
+    return numbers.repeat(1, 2), numbers
+"""
+NORMALISED = "def model():\n    return nn.Sequential(nn.BatchNorm1d(2), nn.Linear(2, 1))\n"
+LOOP = "def train(model, data, run):\n    for _ in run.batches(data):\n        {}\n"
+
+
+class SharedSite(Site):
+    def __init__(self, folder, code, **keys):
+        super().__init__(folder, LOAD + code, dataset="shared:numbers", **{"round_steps": 9, **keys})
+
+    def restart(self):
+        numbered(self.folder / "shards", [20, 20], [4])
+        self.trainer = Trainer(self.folder)
+        self.ask(PrepareRequest(self.job, LocalData(str(self.folder / "shards"), shuffle_key="a")), "bundle")
+        self.trainer.answer(LoadRequest(), [])
+
+
+@pytest.mark.parametrize(
+    ("code", "keys", "quota", "used"),
+    [
+        (LOOP.format("pass"), {}, 0, 17),
+        (LOOP.format("pass"), {"round_steps": 2}, 0, 16),
+        (LOOP.format("break"), {}, 0, 8),
+        ("", {"round_steps": 1}, 0, 8),
+        (NORMALISED, {}, 0, 17),
+        ("def train(model, data): pass", {}, 11, 11),
+    ],
+    ids=["samples end", "steps end", "break", "default loop", "BatchNorm with a last batch of one", "without run"],
+)
+def test_exactly_the_samples_that_the_code_has_got_are_used(tmp_path, code, keys, quota, used):
+    site = SharedSite(tmp_path, code, **keys)
+    reply = site.train(1, spans=SPANS, quota=quota)
+    assert len(site.seen) == len(set(site.seen)) == reply.work.amount == used
+    assert reply.spans == first_samples(SPANS, used)
+
+
+def test_an_interrupted_round_begins_again_from_its_parameters_and_its_first_sample(tmp_path):
+    step = "model[2].bias.data += 1\n        assert run.step < 2 or len(seen) > 17"
+    site = SharedSite(tmp_path, LOOP.format(step))
+    with pytest.raises(AttemptFailed):
+        site.train(1, spans=SPANS)
+    assert site.train(1, spans=SPANS).spans == SPANS
+    assert site.seen[17:] == site.seen[:17]
+    assert site.parameters(1)["2.bias"].item() == pytest.approx(site.parameters(0)["2.bias"].item() + 3)
+
+
+def test_a_checkpoint_of_other_samples_is_not_resumed(tmp_path):
+    site = SharedSite(tmp_path, "names = []\ndef train(model, data, checkpoint):\n    names.append(checkpoint.name)")
+    for spans, quota in ((SPANS, 5), (SPANS, 5), (SPANS, 6), (SPANS[::-1], 5)):
+        site.train(1, spans=spans, quota=quota)
+    first, again, *others = site.variable("names")
+    assert first == again
+    assert len({first, *others}) == 3
+
+
+def test_a_loop_over_other_data_is_no_round_of_the_shared_dataset(tmp_path):
+    site = SharedSite(tmp_path, "def train(model, data, run):\n    [*run.batches(torch.zeros(9))]")
+    with pytest.raises(AttemptFailed, match=NO_BATCH[:24]):
+        site.train(1, spans=SPANS)
