@@ -529,6 +529,8 @@ class EffectRunner:
     def _sample(self, the_job: Job) -> LocalData | None:
         """As ``_data``, for an aggregator, whose own data set may still be empty."""
         data = self._data(the_job)
+        if the_job.shared_name:  # also a site that does not train may read the samples for validation
+            return shared_data_of(the_job)
         return None if self._new_rows.lacks_rows(the_job) else data
 
     def _required_data(self, the_job: Job, *, is_asked: bool = False) -> LocalData:

@@ -43,6 +43,7 @@ _FORMS = {column_kinds.GREY: "grey", column_kinds.COLOUR: "rgb", column_kinds.ID
 
 NO_COLUMNS = "the site that has exported it does not know all columns of the data"
 NOT_SENT = "the code reads paths of files or boxes, which a request cannot have"
+ARE_LISTS = "the code reads tokens, lists or objects, which a request for named columns cannot have"
 MAY_BE_CELLS = "the code reads columns without naming them, and their names may be cells of a first row"
 
 
@@ -79,7 +80,13 @@ def kept_rows(table: ColumnTable) -> ColumnTable | None:
 
 
 def real_sample(table: ColumnTable, bundle: CodeBundle, *, is_folder: bool) -> Sample:
-    """Return the cells of ``kept_rows``."""
+    """Return the cells of ``kept_rows``.
+
+    Raises:
+        Unproven: they are tokens.
+    """
+    if any(info.kind == column_kinds.TOKEN_IDS for info in table.infos):
+        raise Unproven(ARE_LISTS)
     columns, cells, unfit = [], {}, {}
     for info in table.infos:
         try:
@@ -89,7 +96,7 @@ def real_sample(table: ColumnTable, bundle: CodeBundle, *, is_folder: bool) -> S
             continue
         column = column_of(info, bundle, is_folder=is_folder)
         if info.kind not in _TYPES or (is_folder and info.name == "path"):
-            unfit[info.name] = NOT_SENT
+            unfit[info.name] = ARE_LISTS if info.kind == column_kinds.NESTED else NOT_SENT
         columns.append(column)
         is_plain = isinstance(values, Tensor) and column.type != IMAGE
         cells[info.name] = values.tolist() if is_plain else values  # type: ignore[union-attr]
@@ -112,6 +119,8 @@ def made_up_sample(infos: Sequence[ColumnInfo], bundle: CodeBundle, shape: Seque
         raise Unproven(NO_COLUMNS)
     if bundle.has_predict:  # it never gets them
         infos = [info for info in infos if info.kind not in (BOXES, BOX_CLASSES)]
+    if any(info.kind in (column_kinds.NESTED, column_kinds.TOKEN_IDS) for info in infos):
+        raise Unproven(ARE_LISTS)
     if any(info.kind not in _TYPES or info.name == "path" for info in infos):
         raise Unproven(NOT_SENT)
     columns = [column_of(info, bundle, is_folder=False) for info in infos]
