@@ -16,6 +16,7 @@ import psutil
 import pytest
 import torch
 from daemon_cluster import ATOLL, FinalFailure, that_met, wait_for
+from released_sites import released_program
 from safetensors.torch import load_file, save_file
 
 from agent.logic.training.parameter_header import LENGTH_BYTES
@@ -259,3 +260,19 @@ def test_lora_trains_on_a_base_of_more_than_8_gib(tmp_path) -> None:
         adapter = load_file(tmp_path / "out/fine-tuned/adapter/adapter_model.safetensors")
         assert all(tensor.any() for name, tensor in adapter.items() if "lora_B" in name)
         assert sum("lora_B" in name for name in adapter) == 2
+
+
+@pytest.mark.prove
+def test_tied_weights_travel_twice_while_a_site_of_the_last_release_is_a_member(tmp_path) -> None:
+    def bind(site):
+        binding()(site)
+        if site.name == "old":
+            site.program = released_program(tmp_path / "released")
+
+    with that_met({"hub": "DE", "old": "DE"}, bind) as (hub, _):
+        job = run(hub, TIED, rounds=2, sites_min=2)
+        final = final_of(hub, job, tmp_path / "final")
+        assert torch.equal(final["head.weight"], final["words.weight"])
+        assert final["drift"].tolist() == [1 + 2 * 2**-7] * 2
+        travelled = next(hub.state_dir.rglob(job["rounds_done"][-1]["parameters"]))
+        assert travelled.read_bytes() == (tmp_path / "final").read_bytes()
