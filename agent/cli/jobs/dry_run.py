@@ -21,7 +21,7 @@ from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes
 from agent.cli.jobs.dry_run_dataset import DryRunDataset
 from agent.cli.jobs.dry_run_simulation import DryRunRound, JobDryRun, SiteFailed
-from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
+from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, NO_ROOM_TO_MERGE, has_only_adapter, unpack_folder
 from agent.cli.jobs.metrics_formatting import listed, note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
 from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
@@ -349,6 +349,8 @@ def _copy_results(trial: JobDryRun, folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         for name, path in trial.files.items():
             (unpack_folder if name == FINE_TUNED else shutil.copyfile)(path, folder / name)
+        if FINE_TUNED in trial.files and has_only_adapter(folder / FINE_TUNED):
+            print(f"atoll: no merged model: {NO_ROOM_TO_MERGE}", file=sys.stderr)
     except OSError as error:
         raise UsageError(f"cannot write to {folder}", why=str(error), mend="name another directory") from None
 

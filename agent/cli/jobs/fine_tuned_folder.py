@@ -11,9 +11,18 @@ from agent.foundation.errors import Malformed
 
 FINE_TUNED = "fine-tuned"
 """Its name among the results."""
+NO_ROOM_TO_MERGE = (
+    "there is too little memory or disk space for it in float32; load the base, and"
+    f" {FINE_TUNED}/adapter with PeftModel.from_pretrained"
+)
 FILES_MAX = 100
 _FILE = re.compile(r"(\w+/)?\w[\w.-]*\.(json|safetensors|jinja|txt|model)", re.ASCII)
 """The names that the archive may contain. The job's code can write it, so code, pickles and links are refused."""
+
+
+def has_only_adapter(folder: Path) -> bool:
+    """Whether an unpacked folder lacks the merged model."""
+    return (folder / "adapter").is_dir() and not (folder / "config.json").exists()
 
 
 def unpack_folder(archive: Path, target: Path) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
-from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
+from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, NO_ROOM_TO_MERGE, has_only_adapter, unpack_folder
 from agent.cli.jobs.metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
 from agent.cli.jobs.status import read_job
 from agent.cli.jobs.tensorboard_events import event_file
@@ -42,10 +42,6 @@ CHECKPOINT_FOLDER = "checkpoint"
 CHECKPOINT = "checkpoint.safetensors"
 """A job that is not over writes to other paths than its result, because programs wait for those to appear."""
 OPEN = ("waiting", "running", "paused")
-NO_ROOM_TO_MERGE = (
-    "the site lacks the memory or disk space for it in float32; load the base, and"
-    f" {FINE_TUNED}/adapter with PeftModel.from_pretrained"
-)
 PERSONAL = (
     "each site has tensors of its own, which share leaves out, so no single model reaches the job's metrics;"
     " final.safetensors has the shared ones"
@@ -393,7 +389,7 @@ def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: JobDetails) -
         _write(WrittenFiles(done.folder), archive.name, client.download(f"/1/jobs/{answer.id}/result/folder"))
         unpack_folder(archive, target)
         done.files += sorted(path for path in target.rglob("*") if path.is_file())
-        if not (target / "config.json").exists():
+        if has_only_adapter(target):
             done.left_out["merged model"] = NO_ROOM_TO_MERGE
     except _Unwritable:
         raise

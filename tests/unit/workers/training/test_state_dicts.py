@@ -10,7 +10,16 @@ from torch import nn
 from agent.foundation.errors import Malformed
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.parameter_files import Parameters, parse, write
-from agent.workers.training.state_dicts import freeze_statistics, parameters_of, set_parameters
+from agent.workers.training import scaffold
+from agent.workers.training.state_dicts import (
+    freeze_statistics,
+    parameters_of,
+    set_parameters,
+    shared_state,
+    trained_state,
+    update_of,
+    write_state,
+)
 from tests.unit.workers.recipes_bench import build
 
 
@@ -103,3 +112,22 @@ def test_which_statistics_training_leaves_alone(is_pretrained, is_trained, share
     freeze_statistics(model, share)
     model.train()(torch.full((4, 2), 9.0))
     assert (model[0].running_mean == is_pretrained).all() == is_kept
+
+
+def test_a_tied_weight_stands_once_and_updates_follow_the_layout_of_their_round() -> None:
+    def written(state, start=None):
+        write_state(state, "x", file := io.BytesIO(), start)
+        return parse(file.getvalue())
+
+    model, other = Everything(), Everything()
+    torch.nn.init.ones_(model.bf16)
+    once, twice = (written(shared_state(model, (), ties_once=ties_once)) for ties_once in (True, False))
+    assert twice.values.size - once.values.size == model.first.weight.numel()
+    for start in (once, twice):
+        set_parameters(other, start, "x")
+        assert torch.equal(other.last.weight, model.first.weight)
+        assert written(trained_state(other, start, ()), start).content == start.content
+        update, corrected = update_of(other, start, ()), scaffold.correction(start, None, None)
+        assert len(corrected.gradients(other)) == len([*other.parameters()])
+        assert update.outline() == start.outline()
+        assert corrected.after(start, update, 1, 0.1).keys() == start.tensors.keys()
