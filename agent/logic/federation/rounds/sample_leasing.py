@@ -121,18 +121,10 @@ class SampleLeasing:
             is_invited = entry is not None and entry.state != "out"
             return site in alive and (is_invited or (bool(job.sites_per_round) and site in self._missed))
 
-        counted, passes = last.ledger if last else (), length_of(job, value).passes
-        dataset.ledger.open(counted, passes, keeps_lease, stays)
-        if passes and job.staleness_max and self._is_near_end(dataset):
-            # A late site may never begin such a lease, and without other samples no round would end it.
-            dataset.ledger.open(counted, passes, lambda _site, round_: round_ == self._round)
+        dataset.ledger.open(last.ledger if last else (), length_of(job, value).passes, keeps_lease, stays)
         if last is not None and not self._known and not job.sites_per_round:
             self._resume(dataset.ledger, entries, last.aggregator)
         return True
-
-    def _is_near_end(self, dataset: _Dataset) -> bool:
-        sites = [site for site, entry in self._cohort.entries.items() if entry.state != "out"]
-        return dataset.ledger.available <= sum(dataset.sizes.wanted(sites, max(1, len(sites))).values())
 
     def _resume(self, ledger: SampleLedger, entries: Iterable[Contribution], predecessor: SiteId) -> None:
         for entry in entries:
@@ -196,15 +188,22 @@ class SampleLeasing:
         needy = [site for site in entries if site in self._known and not ledger.has_lease(site, self._round)]
         needy = [site for site in needy if site in alive]
         if needy and not ledger.available:
-            for site in ledger.holders:
-                if self._has_left(entries.get(site)):
-                    self._checked.pop(site, None)
-                    ledger.release(site)
+            self._take_back(ledger)
         if needy and ledger.available:
             self._began_at = min(self._began_at, now)
             self._lease_to(dataset, needy)
         self._cohort.without_samples = {site for site in needy if not ledger.has_lease(site, self._round)}
         self._check_offers(ledger)  # of the sites that have left
+
+    def _take_back(self, ledger: SampleLedger) -> None:
+        """End the leases that may never be used: the job has no other samples, so no later round would end them."""
+        for site in ledger.holders:
+            entry = self._cohort.entries.get(site)
+            if entry is None or self._has_left(entry):
+                self._checked.pop(site, None)
+                ledger.release(site)
+            else:
+                ledger.release(site, but=(self._round, entry.offer.round) if entry.offer else (self._round,))
 
     def _lease_to(self, dataset: _Dataset, sites: list[SiteId]) -> None:
         ledger, sizes = dataset.ledger, dataset.sizes

@@ -7,7 +7,7 @@ Rule: no sample is leased twice, and none that is counted. A site gets samples o
 are counted or leased, so reservations give way at the end of an epoch.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from heapq import heapify, heappop, heappush
 
 from agent.foundation.ids import SiteId
@@ -149,9 +149,12 @@ class SampleLedger:
         for positions in self._order.to_positions([last]) or ():
             self._reserve_rest(site, positions)
 
-    def release(self, site: SiteId) -> None:
-        """Free the site's leases and reservations."""
-        leased = [positions for ranges in self._leases.pop(site, {}).values() for positions in ranges]
+    def release(self, site: SiteId, but: Container[int] = ()) -> None:
+        """Free the site's reservations, and its leases except for the rounds ``but``."""
+        leases = self._leases.pop(site, {})
+        if kept := {round_: ranges for round_, ranges in leases.items() if round_ in but}:
+            self._leases[site] = kept
+        leased = [positions for round_, ranges in leases.items() if round_ not in but for positions in ranges]
         for positions in (*leased, *self._reserved.pop(site, ())):
             self._taken.remove(positions)
             self._unfree.remove(positions)
