@@ -41,6 +41,7 @@ class SimulatedContext:
         self._world, self._site = world, site
         self._view: set[int] | None = None
         self._alive: dict[SiteId, float] = {}
+        self.no_room: dict[Digest, str] = {}
 
     def alive(self) -> Mapping[SiteId, float]:
         """The sites that this one sees, itself included."""
