@@ -51,11 +51,11 @@ const hatchingPattern = (id) =>
 /**
  * Lines over a common x axis. `update([{name, points: [[x, y], ...]}])` draws them; y may be null for a gap.
  * Options: title, x and y (names of the axes, with units), low and high (fixed limits of y), height, isTime (x is Unix time),
- * isExact (six digits instead of three), empty (shown without figures).
+ * isExact (six digits instead of three), empty (shown without figures), firstColour (of the first line).
  * A second argument of `update` may fix the `range` of x as [left, right], and give `bands`.
  * @param {Record<string, any>} options
  */
-export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = false, isExact = false, empty = "No data yet" }) {
+export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = false, isExact = false, empty = "No data yet", firstColour = 0 }) {
   const showX = isTime ? (at) => `${day(at).slice(0, -5)} ${clock(at)}` : number;
   const showY = (value) => (isExact && Number.isFinite(value) ? TICK.format(value) : number(value));
   let series = [];
@@ -121,10 +121,10 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = fa
         !isTime && svg("text", { x: MARGIN.left + across / 2, y: height - 4, "text-anchor": "middle" }, x),
       ),
       ...series.map((one, index) =>
-        svg("path", { class: `series s${index % COLOURS}`, d: path(one.points, toX, toY) }),
+        svg("path", { class: `series s${(firstColour + index) % COLOURS}`, d: path(one.points, toX, toY) }),
       ),
       ...series.flatMap((one, index) =>
-        one.points.filter(isAlone).map(([at, value]) => svg("circle", { class: `series s${index % COLOURS}`, cx: toX(at), cy: toY(value), r: 2.5 })),
+        one.points.filter(isAlone).map(([at, value]) => svg("circle", { class: `series s${(firstColour + index) % COLOURS}`, cx: toX(at), cy: toY(value), r: 2.5 })),
       ),
       svg("line", { class: "cursor", y1: MARGIN.top, y2: axis, x1: -9, x2: -9 }),
     );
@@ -178,7 +178,7 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = fa
     update(given, more = {}) {
       series = given;
       [range, bands] = [more.range ?? [], more.bands ?? []];
-      setChildren(legend, series.length > 1 || isTime ? series.map((one, index) => element("li", { class: `s${index % COLOURS}` }, one.name)) : []);
+      setChildren(legend, series.length > 1 || isTime ? series.map((one, index) => element("li", { class: `s${(firstColour + index) % COLOURS}` }, one.name)) : []);
       draw();
       fillTable();
     },

@@ -3,8 +3,9 @@
 import { badge, byName, duration, element, explanation, mountItems, nextStep, number, offer, percent, setFacts, setText, svg, table, unansweredText } from "./elements.js";
 import { lineChart, shareBar } from "./plots.js";
 import { accountsPanel } from "./privacy.js";
+import { paceFacts, pacePanel, shareDone, speed } from "./training_pace.js";
 
-/** @typedef {{name: string, state: string, reason: string, rounds: number, samples: number, metrics: Record<string, number>, marks: Map<number, string>}} Contribution */
+/** @typedef {{name: string, state: string, reason: string, rounds: number, samples: number, metrics: Record<string, number>, marks: Map<number, string>, pace?: Api.SiteFigures}} Contribution */
 
 export const KINDS = { running: "good", finished: "good", waiting: "off", paused: "warning", cancelled: "off", failed: "bad" };
 const DOING = {
@@ -86,6 +87,7 @@ function showJob(place, site, id) {
   const problem = element("p", { class: "problem", role: "alert" });
   const warnings = element("section", { class: "panel data-warnings", hidden: true });
   const accounts = accountsPanel();
+  const pace = pacePanel();
   const now = element("dl", { class: "facts" });
   const progress = element("div", { class: "progress" });
   const cancel = element("button", { type: "button", class: "danger for-admins", hidden: true, onclick: () => cancelJob(site, id) }, "Cancel");
@@ -104,6 +106,8 @@ function showJob(place, site, id) {
       { title: "Now", value: (row) => row.state, show: (row) => doing(row) },
       { title: "Counted in", value: (row) => row.rounds, show: (row) => roundsOf(row, job) },
       { title: "Samples", value: (row) => row.samples, show: (row) => number(row.samples), numeric: true },
+      { title: "Speed", value: (row) => row.pace?.per_s, show: (row) => speed(row.pace), numeric: true },
+      { title: "Time training", value: (row) => row.pace?.training_share, show: (row) => percent(row.pace?.training_share), numeric: true },
       { title: "Last result", value: (row) => Object.values(row.metrics)[0], show: (row) => measured(row.metrics) },
     ],
   });
@@ -118,6 +122,7 @@ function showJob(place, site, id) {
       element("section", { class: "panel all-and-sites" }, element("div", { class: "bar" }, label, which, few), curve.element),
       element("section", { class: "panel" }, element("h3", {}, "Progress"), progress, now, result),
     ),
+    pace.element,
     element(
       "section",
       { class: "panel long" },
@@ -143,9 +148,10 @@ function showJob(place, site, id) {
     state.replaceChildren(badge(KINDS[job.state] ?? "off", job.state));
     setText(facts, `${job.recipe || "own code"} on ${job.dataset}`);
     cancel.hidden = isOver;
-    progress.replaceChildren(shareBar(job.round / job.rounds));
+    progress.replaceChildren(shareBar(shareDone(job)));
+    pace.update(job);
     const told = [
-      ["Round", `${job.round} of ${job.rounds}${left(job) ? `, ${left(job)}` : ""}`],
+      ["Round", `${job.round} of ${job.training?.epochs ? "at most " : ""}${job.rounds}${left(job) ? `, ${left(job)}` : ""}`],
       ["Aggregator", job.aggregator ?? "none yet"],
       [isOver ? "End" : "Waiting for", (job.waiting_for || job.reason).replace(/^waiting for /, "") || ENDS[job.state] || "nothing"],
       ["Committee", job.committee.join(", ")],
@@ -164,6 +170,7 @@ function showJob(place, site, id) {
     }
     if (!isOver && job.state !== "resting") told.splice(3, 0, ["No update yet", outstanding(job.participants)]);
     if (job.participants_unanswered?.length) told.push(["State unknown", unansweredText({ unanswered: job.participants_unanswered })]);
+    told.splice(1, 0, ...paceFacts(job));
     setFacts(now, told);
     const metrics = [...new Set(job.rounds_done.flatMap((one) => Object.keys(one.metrics)))];
     if ([...which.options].map((one) => one.value).join() !== metrics.join()) {
@@ -247,6 +254,7 @@ export function contributions(job) {
     for (const update of one.left_out) row(update.name).marks.set(one.round, "left");
   }
   for (const one of job.final_sites ?? []) row(one.name).metrics = one.metrics; // as where its curve ends
+  for (const site of job.training?.sites ?? []) row(site.name).pace = site;
   for (const one of job.participants) Object.assign(row(one.name), { state: one.state, reason: one.reason });
   return [...rows.values()];
 }

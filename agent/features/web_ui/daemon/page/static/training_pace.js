@@ -1,0 +1,98 @@
+// How fast a job trains: curves of its losses, its tokens a second, and each site's share of the time spent training.
+
+import { duration, element, number, offer, percent } from "./elements.js";
+import { lineChart } from "./plots.js";
+
+const LINES = 7;
+
+const isKnown = (value) => value !== null && value !== undefined;
+
+/** @param {Api.Rates} rates */
+export const speed = (rates) => number(rates?.per_s, `${rates?.unit}/s`);
+
+/**
+ * The share of a job that is done; one with epochs ends after them, or after its rounds.
+ * @param {Api.JobDetails} job
+ */
+export const shareDone = (job) => Math.max(job.round / job.rounds, job.training?.epochs ? (job.training.epochs_done ?? 0) / job.training.epochs : 0);
+
+/**
+ * Names and texts of the figures that are known of the last rounds and the open one.
+ * @param {Api.JobDetails} job
+ */
+export function paceFacts(job) {
+  const facts = [];
+  const last = job.training;
+  if (last?.step) facts.push(["Step", last.step.toLocaleString("en")]);
+  if (isKnown(last?.epochs_done)) facts.push(["Epoch", last.epochs_done.toFixed(2) + (last.epochs ? ` of ${last.epochs}` : "")]);
+  if (isKnown(last?.train_loss)) facts.push(["Loss", `${number(last.train_loss)} in training, ${number(last.held_out_loss)} held out`]);
+  if (isKnown(last?.per_s)) facts.push(["Speed", `${speed(last)}, ${duration(last.round_s)} a round`]);
+  if (isKnown(last?.training_share)) facts.push(["Training", `${percent(last.training_share)} of the time`]);
+  const here = job.training_here;
+  const open = [
+    job.updates?.expected && `${job.updates.arrived} of ${job.updates.expected} updates have arrived`,
+    job.trained && `${percent(job.trained)} trained here`,
+    isKnown(here?.train_loss) && `loss ${number(here.train_loss)}`,
+    isKnown(here?.per_s) && speed(here),
+  ].filter(Boolean);
+  if (open.length && job.state === "running") facts.push(["Open round", open.join(", ")]);
+  return facts;
+}
+
+/** A panel with a chart for each figure that the job has measured. */
+export function pacePanel() {
+  const whose = element("select", { id: "pace-of" });
+  const few = element("span", { class: "choose", hidden: true }, element("label", { for: "pace-of" }, "Site"), whose);
+  const charts = element("div", { class: "pair" });
+  const hint = element("p", { class: "hint" }, "A round that was paused or got another aggregator has no rate. Of a long job, evenly spaced rounds are shown.");
+  const panel = element("section", { class: "panel pace", hidden: true }, element("div", { class: "bar" }, element("h3", {}, "Training"), few), charts, hint);
+  const made = new Map();
+  /** @type {Api.JobDetails} */
+  let job = null;
+  whose.addEventListener("change", draw);
+
+  function draw() {
+    const curves = job.curves;
+    const line = (name, values, factor = 1) => ({ name, points: curves.rounds.map((round, at) => [round, isKnown(values[at]) ? factor * values[at] : null]) });
+    const sites = chosenSites(curves.sites, whose.value);
+    const unit = job.training?.unit === "samples" ? "Samples" : "Tokens";
+    const losses = [line("training", curves.whole.train_loss), { name: "held out", points: curves.held_out_loss }];
+    const wanted = [
+      { title: "Loss", y: "loss", series: curves.whole.train_loss.some(isKnown) ? losses : [] },
+      { title: `${unit} a second, whole job`, y: "a second", low: 0, series: [line("all sites", curves.whole.per_s)] },
+      { title: "Time spent training, %", y: "percent", low: 0, high: 100, series: [curves.whole, ...sites].map((site) => line(site.name, site.training_share, 100)) },
+      // Each site has the same colour as in the chart before.
+      { title: `${unit} a second while a site trains`, y: "a second", low: 0, series: sites.map((site) => line(site.name, site.per_s)), firstColour: 1 },
+    ].filter(({ series }) => series.some(({ points }) => points.some(([, value]) => value !== null)));
+    for (const { series, ...options } of wanted) {
+      if (!made.has(options.title)) made.set(options.title, lineChart({ x: "round", ...options }));
+      made.get(options.title).update(series, { range: [0] });
+    }
+    const shown = wanted.map(({ title }) => made.get(title).element);
+    if (shown.length !== charts.children.length || shown.some((chart, at) => chart !== charts.children[at])) charts.replaceChildren(...shown);
+    panel.hidden = !shown.length;
+  }
+
+  return {
+    element: panel,
+    /** @param {Api.JobDetails} given */
+    update(given) {
+      job = given;
+      if (!job.curves) return;
+      offer(whose, job.curves.sites.map((site) => site.name), `${LINES} that wait most`);
+      few.hidden = job.curves.sites.length <= LINES;
+      draw();
+    },
+  };
+}
+
+/**
+ * The site `only`, or those that last trained for the least share of the time, in the order of their names.
+ * @param {Api.Curves[]} sites
+ */
+function chosenSites(sites, only) {
+  if (only) return sites.filter((site) => site.name === only);
+  const lastShare = (/** @type {Api.Curves} */ site) => site.training_share.filter(isKnown).at(-1) ?? Infinity;
+  const waiting = new Set([...sites].sort((a, b) => lastShare(a) - lastShare(b)).slice(0, LINES));
+  return sites.filter((site) => waiting.has(site));
+}
