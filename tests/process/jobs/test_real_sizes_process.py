@@ -19,6 +19,10 @@ from daemon_cluster import ATOLL, FinalFailure, that_met, wait_for
 from released_sites import released_program
 from safetensors.torch import load_file, save_file
 
+from agent.cli.jobs.base_model_checks import prepared_base
+from agent.cli.jobs.checks_without_data import check_without_data
+from agent.cli.jobs.code_bundling import make_bundle
+from agent.logic.federation.job_spec import JobSpec
 from agent.logic.training.parameter_header import LENGTH_BYTES
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
@@ -276,3 +280,31 @@ def test_tied_weights_travel_twice_while_a_site_of_the_last_release_is_a_member(
         assert final["drift"].tolist() == [1 + 2 * 2**-7] * 2
         travelled = next(hub.state_dir.rglob(job["rounds_done"][-1]["parameters"]))
         assert travelled.read_bytes() == (tmp_path / "final").read_bytes()
+
+
+@pytest.mark.prove
+def test_a_sparse_llama_of_140_gb_passes_the_checks_of_a_submission(tmp_path) -> None:
+    import transformers  # noqa: PLC0415 - it takes seconds
+
+    sizes = {"hidden_size": 8192, "intermediate_size": 28672, "num_hidden_layers": 80, "vocab_size": 128_256}
+    config = transformers.LlamaConfig(num_attention_heads=64, num_key_value_heads=8, **sizes)
+    config.save_pretrained(folder := tmp_path / "base")
+    with torch.device("meta"):
+        state = transformers.LlamaForCausalLM(config).state_dict()
+    for name, tensor in state.items():
+        entry = {"dtype": "BF16", "shape": tensor.shape, "data_offsets": [0, 2 * tensor.numel()]}
+        header = json.dumps({name: entry}).encode()
+        with (folder / f"{name}.safetensors").open("wb") as file:
+            file.write(len(header).to_bytes(LENGTH_BYTES, "little") + header)
+            file.write(torch.rand(64).bfloat16().view(torch.uint8).numpy())
+            file.truncate(LENGTH_BYTES + len(header) + 2 * tensor.numel())
+    index = {"weight_map": {name: f"{name}.safetensors" for name in state}}
+    (folder / "model.safetensors.index.json").write_text(json.dumps(index))
+    (tmp_path / "main.py").write_text(LORA.replace("SequenceClassification", "CausalLM").replace("SEQ_CLS", "CAUSAL_LM"))
+    spec = JobSpec("llama", "rows", code="main.py", base="base", share=("*lora_*",))
+    file = tmp_path / "job.toml"
+    with prepared_base(spec, file, make_bundle(spec, file), will_train=False) as (code, base):
+        assert base.content.size > 140e9
+        with measured("building the model") as peaks:
+            assert check_without_data(spec, code, base.path) == "language", "a trainer has built it"
+    assert peaks["one"] < 2 * GIB
