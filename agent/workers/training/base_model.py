@@ -6,7 +6,6 @@ are ignored. A wrong name must not leave a part of the model random, so each par
 shared between the sites.
 """
 
-import mmap
 import os
 import re
 import weakref
@@ -22,7 +21,7 @@ from agent.logic.bundles.base_folder import VOCABULARY_TENSOR
 from agent.logic.training.code_report_filter import BASE_DIFFERS
 from agent.logic.training.safetensors_header import parse_tensor_file
 from agent.logic.training.trainer_messages import AttemptFailed
-from agent.workers.training.mapped_tensors import PIECE_VALUES, TYPES, view_of
+from agent.workers.training.mapped_tensors import PIECE_VALUES, TYPES, map_privately, view_of
 from agent.workers.training.state_dicts import is_shared
 
 OLD_NAMES: Final = {".gamma": ".weight", ".beta": ".bias"}
@@ -31,8 +30,6 @@ SHOWN = 3
 FIRST_VALUES = 64
 ORIGINAL: Final = ".original_module."
 """In the names of a layer that peft has replaced by a copy for training."""
-_MAP_NORESERVE: Final = 0x4000
-"""Linux ``include/uapi/asm-generic/mman.h``. Without it, no file above the machine's memory can be mapped privately."""
 _COPY: Final = re.compile(r"\.modules_to_save\.[^.]+\.")
 _WRAPPERS: Final = re.compile(
     r"(?<![^.])(base_model\.model|base_layer|original_module|token_adapter|modules_to_save\.[^.]+)\."
@@ -146,7 +143,7 @@ class BaseModel:
     def _fill(
         self, state: Mapping[str, Tensor], sources: Mapping[str, str], filled: set[int], mappable: Collection[str]
     ) -> None:
-        content = self._map_privately() if mappable else self._content
+        content = map_privately(self._descriptor) if mappable and self._descriptor is not None else self._content
         for own, name in sources.items():
             if own in mappable:
                 state[own].data = view_of(content, self._tensors[name])
@@ -179,12 +176,6 @@ class BaseModel:
             and place.data_ptr() not in shared
             and users[place.untyped_storage().data_ptr()] == 1
         }
-
-    def _map_privately(self) -> memoryview:
-        """Map the file for one model. Pages that its code changes are copied, so no other model sees that."""
-        assert self._descriptor is not None, "nothing is mappable without it"
-        flags = mmap.MAP_PRIVATE | _MAP_NORESERVE
-        return memoryview(mmap.mmap(self._descriptor, 0, flags, mmap.PROT_READ | mmap.PROT_WRITE))
 
 
 def _trained_names(state: Mapping[str, Tensor], shared: Collection[int]) -> set[str]:

@@ -1,5 +1,6 @@
 """The tensors of a mapped safetensors file as PyTorch's, without copies."""
 
+import mmap
 import warnings
 from typing import Final
 
@@ -22,6 +23,13 @@ TYPES: Final = {
 }
 PIECE_VALUES: Final = 1 << 22
 """Values that are converted or compared at a time: 16 MiB as float32, where one embedding may have gigabytes."""
+_MAP_NORESERVE: Final = 0x4000
+"""Linux ``include/uapi/asm-generic/mman.h``. Without it, no file above the machine's memory can be mapped privately."""
+
+
+def map_privately(descriptor: int) -> memoryview:
+    """Map a file for one model. Pages that its code changes are copied, so that no other model sees that."""
+    return memoryview(mmap.mmap(descriptor, 0, mmap.MAP_PRIVATE | _MAP_NORESERVE, mmap.PROT_READ | mmap.PROT_WRITE))
 
 
 def view_of(content: bytes | memoryview, stored: StoredTensor) -> Tensor:

@@ -300,7 +300,9 @@ def test_a_sparse_llama_of_140_gb_passes_the_checks_of_a_submission(tmp_path) ->
             file.truncate(LENGTH_BYTES + len(header) + 2 * tensor.numel())
     index = {"weight_map": {name: f"{name}.safetensors" for name in state}}
     (folder / "model.safetensors.index.json").write_text(json.dumps(index))
-    (tmp_path / "main.py").write_text(LORA.replace("SequenceClassification", "CausalLM").replace("SEQ_CLS", "CAUSAL_LM"))
+    (tmp_path / "main.py").write_text(
+        LORA.replace("SequenceClassification", "CausalLM").replace("SEQ_CLS", "CAUSAL_LM")
+    )
     spec = JobSpec("llama", "rows", code="main.py", base="base", share=("*lora_*",))
     file = tmp_path / "job.toml"
     with prepared_base(spec, file, make_bundle(spec, file), will_train=False) as (code, base):

@@ -7,8 +7,13 @@ import logging
 import os
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
+
+import torch
 
 from agent.logic.bundles.base_folder import FOLDER, VOCABULARY, WEIGHTS
+from agent.logic.training.safetensors_header import OLDER_FILE_BYTES_MAX
+from agent.workers.training.mapped_tensors import map_privately
 
 ENVIRONMENT = {
     "HF_HUB_OFFLINE": "1",
@@ -26,6 +31,24 @@ def link_weights(source: Path, weights: Path) -> None:
     (source / FOLDER / WEIGHTS).symlink_to(weights)
     os.environ.update(ENVIRONMENT)
     logging.getLogger("transformers.modeling_utils").addFilter(_is_news)
+    _map_without_reserve(weights)
+
+
+def _map_without_reserve(weights: Path) -> None:
+    """Let safetensors open weights that are larger than the machine's memory, as it could open their shards.
+
+    It maps a file with ``UntypedStorage.from_file``, for which Linux wants to reserve the whole size.
+    """
+    usual = torch.UntypedStorage.from_file
+
+    def from_file(filename: str, *arguments: Any, **keywords: Any) -> Any:
+        shared, nbytes = keywords.get("shared"), keywords.get("nbytes", 0)
+        if shared or nbytes <= OLDER_FILE_BYTES_MAX or not weights.samefile(filename):
+            return usual(filename, *arguments, **keywords)
+        with Path(filename).open("rb") as file:
+            return torch.frombuffer(map_privately(file.fileno()), dtype=torch.uint8, count=nbytes).untyped_storage()
+
+    torch.UntypedStorage.from_file = staticmethod(from_file)  # type: ignore[method-assign, assignment]
 
 
 def write_vocabularies(source: Path, files: Mapping[str, memoryview]) -> None:
