@@ -131,7 +131,7 @@ from agent.logic.federation.state.metric_averaging import metrics_of_round, pool
 from agent.logic.federation.state.sum_results import Stall, SumOutcome
 from agent.logic.training.built_in_metrics import metrics_from
 from agent.wire import mesh_calls
-from agent.wire.catalog_documents import SUM_SITES_MAX
+from agent.wire.catalog_documents import SUM_SITES_MAX, JobLength
 from agent.wire.limits import CHUNK_BYTES, MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import Notice, NoticeReply, Offer, OfferReply, Reply
 from agent.wire.messagepack_codec import pack
@@ -243,6 +243,8 @@ class Aggregator:
         """What the sites have limited the export to, and what it says of itself."""
         # What is to be committed.
         self._change: Change | None = None
+        self._if_extended: tuple[JobLength, Callable[[bytes, float], None]] | None = None
+        """For a round's commit: the extension that it knows, and what makes it anew from an operation and the time."""
         self._keepers: int | None = None
         """Generation of the committee that stores the blobs named by ``_change``; None if it names none."""
         self._stuck_since = NEVER
@@ -290,7 +292,7 @@ class Aggregator:
         self._waiting_for, self._token, self._work = "", -1, None
         self._failures = self._resignations = 0
         self._stuck_since = NEVER
-        self._made, self._change, self._counted = None, None, ()
+        self._made, self._change, self._counted, self._if_extended = None, None, (), None
         plan = "collect" if self._whole_job is None else self._whole_job.plan(value, now)
         if value.sum is not None:  # a region ends it, too: its sites join no other cohort in this round
             self.phase = "summing"
@@ -1011,6 +1013,7 @@ class Aggregator:
             work=summed_work([entry.work for entry in content.entries]),
         )
         change = unless_extended(change, value.extension)
+        self._if_extended = value.extension, partial(self._secure_round, parameters, carried, summed=summed)
         by_site = None
         if self._job.evaluate_only:  # the sites have evaluated the result already
             metrics, findings, of_sites = of_only_round(whole)
@@ -1214,6 +1217,7 @@ class Aggregator:
         self._propose(now, is_retry=False)
 
     def _fail_job(self, reason: str, now: float) -> None:
+        self._if_extended = None
         self._commit(fail(reason, self.epoch, self._outbox.operation()), now)
 
     def _fail_cycle(self, reason: str, now: float, left_out: tuple[LeftOut, ...] = ()) -> None:
@@ -1248,7 +1252,7 @@ class Aggregator:
     def _propose(self, now: float, *, is_retry: bool) -> None:
         change, keepers = self._change, self._keepers
         assert change is not None, "set by ``_commit``"
-        begun, made = self._begun, self._made
+        begun, made, if_extended = self._begun, self._made, self._if_extended
 
         def settled(outcome: Outcome, at: float) -> None:
             if isinstance(outcome, Committed) and outcome.value is not None:
@@ -1257,7 +1261,9 @@ class Aggregator:
                 self._adopt(outcome.value, at)
                 if begun != self._begun:
                     return
-                if keepers not in (None, self._register.roster.generation):
+                if if_extended is not None and if_extended[0] != self._value.extension:
+                    if_extended[1](self._outbox.operation(), at)  # the round may no longer be the last
+                elif keepers not in (None, self._register.roster.generation):
                     self._secure(self._replication.blobs, change, at)  # at the new committee
                 else:  # refused, though the register has not moved
                     self._later("begin", at + RETRY_MAX_S)

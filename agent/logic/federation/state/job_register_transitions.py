@@ -816,7 +816,7 @@ def extend(length: JobLength, operation: bytes) -> Change:
 def unless_extended(change: Change, known: JobLength) -> Change:
     """Wrap the commit of a round so that it does not end a job whose extension is no longer ``known``.
 
-    The aggregator then averages the round again, because a last round keeps no state of the outer optimizer.
+    The aggregator then makes the commit anew, because a last round keeps no state of the outer optimizer.
     """
 
     def apply(value: bytes | None) -> bytes | Refusal:

@@ -1,0 +1,91 @@
+"""Simulated jobs that are extended, also just as their last round is committed."""
+
+from dataclasses import replace
+from random import Random
+
+import job_scenarios
+import pytest
+
+from agent.logic.federation.rounds import aggregator
+from agent.logic.federation.state.events import Extended
+from agent.logic.federation.state.job_register_transitions import length_of
+from agent.simulation.job_fleet import JobsUnderTest
+from agent.simulation.job_site import SharedData
+from agent.simulation.job_site_effects import SimulatedEffects
+from agent.simulation.job_world import JobWorld
+from agent.wire.catalog_documents import JobLength
+from tests.effort import portion
+
+FAULTS = replace(job_scenarios.BAD, rounds=3, outer="momentum", train_mean_s=1.0)
+CALM = replace(job_scenarios.CALM, rounds=3, outer="momentum", seconds=5.0)
+SHARED = replace(FAULTS, rounds=500, shared=SharedData((60, 45, 80), passes=1, round_steps=4))
+SCENARIOS = {
+    "faults": FAULTS,
+    "regions": replace(FAULTS, sites=12, regions=2, gone=0),
+    "late updates": replace(FAULTS, staleness_max=2, sites_min=3),
+    "secure sums": replace(CALM, secure_sum=True, sites_min=3),
+    "epochs": SHARED,
+}
+
+
+class ExtendedWorld(JobWorld):
+    """Only the committee hears of the extension, and a member that restarts has lost it."""
+
+    has_asked = False
+
+    def extend(self, within_s):
+        self.has_asked = True
+        length = JobLength(passes=2) if self.scenario.shared else JobLength(6)
+        for site in self.sites:
+            if site.id in self.job.committee:
+                self.later(site, self.network.now + self.rng.uniform(0.0, within_s), Extended(length))
+
+    @property
+    def _rounds_expected(self):
+        """The checks expect the length that the register has ever had."""
+        for choice in self.evidence.chosen:
+            length = length_of(self.job, choice.value)
+            self.evidence.rounds = max(self.evidence.rounds, length.rounds)
+            self.evidence.passes = max(self.evidence.passes, length.passes)
+        return super()._rounds_expected
+
+
+def run(seed, scenario, round_):
+    """Extend the job when an aggregator begins to average ``round_``."""
+
+    class Extending(SimulatedEffects):
+        def work(self, site, effect):
+            super().work(site, effect)
+            if getattr(effect, "round", 0) >= round_ and effect.job.id == world.job.id and not world.has_asked:
+                world.extend(within_s=world.rng.uniform(0.0, 0.6))
+
+    world = ExtendedWorld(Random(seed), scenario, JobsUnderTest(effects=Extending))
+    if scenario.secure_sum:
+        world.network.call_at(0.5, world.extend, 1.0)
+    report = world.run()
+    return report, max(report.evidence.chosen, key=lambda choice: choice.ballot).value
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_an_extension_outlives_aggregators_and_the_document(name):
+    extended = 0
+    for seed in range(portion(12, 4)):
+        report, end = run(seed, SCENARIOS[name], 1)
+        assert report.violations == [], seed
+        extended += end.totals.passes == 2 if name == "epochs" else end.round == 6
+    assert extended
+
+
+def test_either_the_extension_or_the_last_round_comes_first():
+    ends = set()
+    for seed in range(20):
+        report, end = run(seed, CALM, 3)
+        assert report.violations == [], seed
+        ends.add((end.round, end.extension.rounds))
+    assert ends == {(3, 0), (6, 6)}
+
+
+def test_without_the_guard_a_last_round_overrules_a_confirmed_extension(monkeypatch):
+    monkeypatch.setattr(aggregator, "unless_extended", lambda change, _: change)
+    ends = (run(seed, replace(CALM, patience_s=30.0), 3)[1] for seed in range(20))
+    assert any((end.round, end.extension.rounds) == (3, 6) for end in ends)
