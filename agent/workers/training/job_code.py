@@ -20,7 +20,7 @@ from typing import Any
 from torch import nn
 
 from agent.foundation.errors import AtollError
-from agent.logic.bundles.code_bundle import CHECKPOINT, ROUND, RUN, CodeBundle, Words, keyword_arguments
+from agent.logic.bundles.code_bundle import RUN, CodeBundle, Words, keyword_arguments
 from agent.logic.training.code_report_filter import NEEDS_DATA, NO_ANSWERS, NO_MODEL
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
@@ -28,6 +28,7 @@ from agent.workers.bundles.bundle_module import BundleModule, forget_modules
 from agent.workers.bundles.torchvision_import import NO_OPERATORS, OPERATOR_CHECKS
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
+from agent.workers.training.site_arguments import asks_for, surely_needs_run, with_default_run
 from agent.workers.training.site_permissions import PERMISSIONS
 
 NO_DOWNLOADS = (
@@ -54,7 +55,10 @@ class JobCode:
     def function(self, name: str) -> Callable[..., Any] | None:
         """Return a function or class of the main file, if it defines one."""
         found = self._module.names.get(name)
-        return found if callable(found) and not isinstance(found, nn.Module) else None
+        if not callable(found) or isinstance(found, nn.Module):
+            return None
+        function: Callable[..., Any] = found
+        return with_default_run(function, self.function("train")) if name == "evaluate" else function
 
     @property
     def predict(self) -> Callable[..., Any]:
@@ -72,8 +76,7 @@ class JobCode:
         train = self.function("train")
         if train is None or RUN in self.arguments:
             return False
-        # In a job of an earlier release, a decorator may pass a ``run`` of its own.
-        return asks_for(train, RUN) and (job.is_split or not hasattr(train, "__wrapped__"))
+        return asks_for(train, RUN) if job.is_split else surely_needs_run(train)
 
     @property
     def variables(self) -> list[object]:
@@ -140,21 +143,6 @@ def _is_key_of_source(key: str, trace: traceback.StackSummary) -> bool:
     """Whether a missing key is a column, or written in a failed line. Any other may be a cell that was looked up."""
     is_column = trace[-1].filename == inspect.getfile(ColumnTable)
     return is_column or any(Words(frame.line or "").has_string(key) for frame in trace)
-
-
-def site_arguments(train: Callable[..., Any], checkpoint: Path, round_: int) -> dict[str, Any]:
-    """What the site gives ``train`` after model and data; the job's own arguments replace these."""
-    taken = inspect.signature(train).parameters
-    found: dict[str, Any] = {CHECKPOINT: checkpoint} if CHECKPOINT in taken else {}
-    if asks_for(train, ROUND):
-        found[ROUND] = round_
-    return found
-
-
-def asks_for(function: Callable[..., Any], name: str) -> bool:
-    """Whether the function has a parameter of this name after model and data, and no default for it."""
-    taken = inspect.signature(function).parameters
-    return name in [*taken][2:] and taken[name].default is inspect.Parameter.empty
 
 
 def imported_anew(bundle: CodeBundle, folder: Path) -> JobCode:

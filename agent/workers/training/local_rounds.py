@@ -24,12 +24,13 @@ from agent.workers.training.data_positions import DataPositions
 from agent.workers.training.default_loop import train_in_steps, train_locally
 from agent.workers.training.earlier_models import EarlierModels
 from agent.workers.training.fedprox import proximal_term
-from agent.workers.training.job_code import JobCode, site_arguments
+from agent.workers.training.job_code import JobCode
 from agent.workers.training.kept_model import KeptModel
 from agent.workers.training.private_steps import PrivateSteps
 from agent.workers.training.round_steps import RoundSteps
 from agent.workers.training.run import Run
 from agent.workers.training.shared_samples import SharedSamples
+from agent.workers.training.site_arguments import site_arguments
 from agent.workers.training.torch_distributed_setup import connect, process_group_for
 
 RESTARTED = "round {}: this site has nothing from earlier rounds, so run.keep makes its objects anew"

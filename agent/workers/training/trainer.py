@@ -19,7 +19,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import torch
 from torch import distributed, nn
 from torch.nn.parameter import is_lazy
@@ -81,7 +80,7 @@ from agent.wire.data_report import COLUMNS_MAX, ColumnInfo
 from agent.wire.internal.collected_data import TaughtAlarm
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.training_work import AMOUNT_MAX, Work
-from agent.workers.aggregation.parameter_files import Parameters, check_finite, mapped, read, write
+from agent.workers.aggregation.parameter_files import Parameters, mapped, read, write
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
 from agent.workers.data.persons import count_units, require_minimum
@@ -101,7 +100,7 @@ from agent.workers.training.exporter import Exporter
 from agent.workers.training.hugging_face.base_files import write_vocabularies
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained, published_kind, transformers_model
 from agent.workers.training.hugging_face.publishing import check_publishable, check_published
-from agent.workers.training.job_code import JobCode, asks_for, takes_table
+from agent.workers.training.job_code import JobCode, takes_table
 from agent.workers.training.kept_model import KeptModel
 from agent.workers.training.load_check import check_load
 from agent.workers.training.local_rounds import Attempt, LocalRounds, Outcome
@@ -115,21 +114,19 @@ from agent.workers.training.parallel_model import fits_whole, is_placed
 from agent.workers.training.private_steps import PrivateSteps
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.optional import RecipeTrainer, RecipeTraining
+from agent.workers.training.round_update import PERSONAL, RoundUpdate
 from agent.workers.training.run import Run, SingleProcessRun
 from agent.workers.training.seeding import seed_everything, seed_secretly
-from agent.workers.training.sharded_tensors import as_first_says
 from agent.workers.training.shared_samples import SharedData
+from agent.workers.training.site_arguments import asks_for
 from agent.workers.training.start_parameters import start_from
 from agent.workers.training.state_dicts import (
     fill,
     freeze_statistics,
     holds,
     parameters_of,
-    personal_of,
     set_parameters,
     shared_state,
-    trained_state,
-    update_of,
     write_state,
 )
 from agent.workers.training.taught_alarms import read_alarms, with_alarms
@@ -144,6 +141,7 @@ CHECKED_ROWS = 64
 """Held-out rows on which an export is compared with PyTorch if ``evaluate`` does not call the model itself."""
 CODE_PREFIX = "code-"
 """Start of the name of the source files' folder; the process id follows, since an export is a second process."""
+ADOPTED = "train has trained an earlier round's model, so this site keeps that one from now on"
 OPTIONAL_RECIPES: dict[str, RecipeTraining] = load_recipes(lambda recipe: recipe.trainer)
 """Those of features. The fork server imports them once for all trainers."""
 PRIVATE_STEPS = load_part(PrivateSteps)
@@ -183,7 +181,7 @@ class Trainer:
         """Tensors of the base that the model lacks."""
         self._share: tuple[str, ...] = ()
         """Patterns of the parameters that travel; empty: all."""
-        self._personal = KeptTensors(folder, "personal")
+        self._personal = KeptTensors(folder, PERSONAL)
         """Parameters that are trained here and do not travel."""
         self._built_on = torch.device("cpu")
         """Where the job's code has put its model, and so expects it."""
@@ -658,25 +656,23 @@ class Trainer:
         if job.evaluate_only:  # an update with the round's own digest travels nowhere
             self._write(parameters, train.file)
             return TrainReply(found.metrics, 0.0, found.counts)
-        corrected = None
-        if job.correction == "scaffold":
-            corrected = scaffold.correction(
-                parameters, read(carried[0]) if carried else None, scaffold.newest(self._folder, train.round)
-            )
+        update = RoundUpdate(job, train, parameters, self._share, self._folder, carried)
         if rounds.kept is None:
             model.to(self._device(self._loaded_code().function("train")))
             freeze_statistics(model.train(), self._share)
         began = time.monotonic()
-        outcome = self._train_model(model, train, corrected)
-        if (earlier := self._find_trained_instead(model, parameters)) is not None:
+        outcome = self._train_model(model, train, update.correction)
+        earlier = None if job.privacy.epsilon else rounds.earlier.find_trained()
+        if earlier is not None and update.is_unchanged(model):
+            print(ADOPTED)  # noqa: T201 - into the job's log
             rounds.kept = KeptModel(earlier, parameters.label, self._share)
             model = self._current_model(parameters, train.round)
-            outcome = self._train_model(model, train, corrected)
+            outcome = self._train_model(model, train, update.correction)
         train_s = time.monotonic() - began
         if job.privacy.is_dp_sgd and self._loaded_code().function("train"):
             self._private.check_model(model, self._share, job.privacy)  # it may have unfrozen a layer that stays here
         try:
-            self._write_update(model, parameters, train, corrected, outcome.steps)
+            update.write(model, outcome.steps, self._place(train.file) if self._is_first else None)
         except Malformed as error:
             self._place(train.file).unlink(missing_ok=True)
             check_complete(self._loaded[0] if train.is_trial or not job.privacy.epsilon else None)
@@ -697,38 +693,6 @@ class Trainer:
         correction = () if corrected is None else corrected.gradients(model)
         return self._local_rounds().train(Attempt(train, model, data, self._tables[0].count, seed, correction))
 
-    def _find_trained_instead(self, model: nn.Module, parameters: Parameters) -> nn.Module | None:
-        """Return the earlier model that the code has trained, if it has left the round's own as it was."""
-        earlier = None if self._prepared_job().privacy.epsilon else self._local_rounds().earlier.find_trained()
-        if earlier is None or _has_changed(model, parameters, self._share):
-            return None
-        print("train has trained an earlier round's model, so this site keeps that one from now on")  # noqa: T201 - into the log
-        return earlier
-
-    def _write_update(
-        self,
-        model: nn.Module,
-        start: Parameters,
-        train: TrainRequest,
-        corrected: scaffold.Correction | None,
-        steps: int,
-    ) -> None:
-        """Write the update, and keep what stays here; raises ``Malformed`` if either is not finite."""
-        personal = personal_of(model, start.label, self._share)
-        check_finite(personal)
-        if corrected is None:
-            with self._place(train.file).open("wb") if self._is_first else nullcontext() as file:
-                write_state(trained_state(model, start, self._share), start.label, file, start)
-        else:
-            update = update_of(model, start, self._share)
-            check_finite(update)
-            controls = corrected.after(start, update, steps, self._prepared_job().learning_rate)
-            self._write(scaffold.with_own(update, controls), train.file)
-            if self._is_first:
-                scaffold.keep(self._folder, train.round, update.label, controls)
-        if personal.tensors and self._is_first:
-            self._personal.keep(train.round, personal)
-
     def _evaluate(self, model: nn.Module, round_: int = 0, run: Run | None = None) -> EvaluateReply:
         """Evaluate the model on the hold-out, with the code's function or the default one; round 0: at the end."""
         code, kept = self._loaded_code(), self._local_rounds().kept
@@ -747,11 +711,8 @@ class Trainer:
     def _compute_metrics(self, model: nn.Module, round_: int, run: Run | None) -> EvaluateReply:
         code, (_, held_out) = self._loaded_code(), self._loaded
         own, batch = code.function("evaluate"), self._prepared_job().batch
-        more = (
-            {RUN: run or self._local_rounds().run}
-            if own and self._local_rounds().takes_run and asks_for(own, RUN)
-            else {}
-        )
+        rounds = self._local_rounds()
+        more = {RUN: run or rounds.run} if own and rounds.takes_run and asks_for(own, RUN) else {}
         self._seed("evaluate", round_)
         with code.reported(), torch.no_grad():
             if self._prepared_job().privacy.is_dp_sgd:
@@ -891,12 +852,6 @@ class Trainer:
         if self._code is None:
             raise UsageError("the job's code was not loaded")
         return self._code
-
-
-def _has_changed(model: nn.Module, start: Parameters, share: Sequence[str]) -> bool:
-    now = update_of(model, start, share).tensors
-    is_same = all(name in start.tensors and np.array_equal(now[name], start.tensors[name]) for name in now)
-    return not as_first_says(model, is_true=is_same)
 
 
 def _explain_classes(table: ColumnTable, declared: Sequence[str]) -> None:

@@ -10,6 +10,7 @@ from torch import Tensor, nn
 
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training import default_loop
+from agent.workers.training.site_arguments import with_default_run
 
 
 class _Called(BaseException):
@@ -23,7 +24,9 @@ class Preprocessing:
         """``function`` returns what the code defines under a name. ``inputs``: the names of the exported model's."""
         load, evaluate = (hook if callable(hook) else None for hook in map(function, ("load", "evaluate")))
         self.load: Callable[[ColumnTable], Any] = load or (lambda table: table)
-        self.evaluate: Callable[[nn.Module, Any], Any] | None = evaluate
+        self.evaluate: Callable[[nn.Module, Any], Any] | None = evaluate and with_default_run(
+            evaluate, function("train")
+        )
         self._inputs = inputs
         self._stand_in = nn.Linear(1, 1).eval()  # code may ask a parameter for its device
 

@@ -59,7 +59,9 @@ class Site:
         rows = (f"{n / 64},{b:.3f},{2 + n / 32 - b:.3f}" for n, b in enumerate(np.random.default_rng(1).random(50)))
         (folder / "data.csv").write_text("\n".join(["a,b,y", *rows]))
         files = (SourceFile("job.py", (PROLOGUE + code).encode()),)
-        (folder / "bundle").write_bytes(CodeBundle("job.py", files, share=share, arguments=arguments).packed())
+        (folder / "bundle").write_bytes(
+            CodeBundle("job.py", files, share=share, arguments=arguments, has_predict="def predict" in code).packed()
+        )
         self.restart()
         self.trainer.answer(InitialiseRequest("0"), [])
 

@@ -299,3 +299,25 @@ train = tracked(lambda model, data, run: seen.append(run))
     site = Site(tmp_path, code)
     site.train(1)
     assert site.seen == ["tracker"]
+
+
+@pytest.mark.parametrize(
+    "more",
+    ["", 'def predict(model, inputs):\n    return {"y": model(torch.stack([inputs["a"], inputs["b"]], 1))[:, 0]}'],
+    ids=["inputs from evaluate", "predict"],
+)
+def test_an_evaluate_that_takes_run_also_serves_the_export_and_predict(tmp_path, more):
+    code = """
+def load(table):  # a form in which only evaluate finds the inputs
+    return {"rows": torch.stack([table["a"], table["b"]], 1), "y": table["y"][:, None]}
+
+@torch.no_grad()
+def evaluate(model, data, run):
+    return {"error": loss_of(run.parallelize(model), data["rows"].to(run.device), data["y"])}
+
+def train(model, data, run):
+    pass
+"""
+    site = Site(tmp_path, code + more)
+    assert "error" in dict(site.train(1).metrics)
+    assert site.ask(ExportRequest("model.onnx"), "1").answers == ("predict" if more else "outputs")

@@ -20,7 +20,8 @@ from agent.wire.catalog_documents import Job
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.samples import count_samples
 from agent.workers.training.default_loop import count_of, pairs_of, scaled
-from agent.workers.training.job_code import JobCode, site_arguments
+from agent.workers.training.job_code import JobCode
+from agent.workers.training.site_arguments import site_arguments
 
 TRIAL_S_MAX = 30.0
 """A person may be waiting. The rows come in random order, so those that were tried stand for all."""
