@@ -112,6 +112,32 @@ ONLY_COPIES: Final = HoldingKind(
     is_known_to_members=True,
     paths=LOCAL_MODELS.paths,
 )
+DATASET_COPIES: Final = HoldingKind(
+    name="dataset_copies",
+    depends_on_data=False,
+    title="copies of shared datasets",
+    deploy=KEEP,
+    drain=KEEP,
+    move=PLAN,
+    retire=Outcome("warn", "choose another site for each with atoll dataset keep NAME"),
+    backup=Outcome("hand over", "their shards come from the other holders"),
+    restore=Outcome("hand over", "it fetches them from the other holders"),
+    is_known_to_members=True,
+)
+ONLY_DATASET_COPIES: Final = HoldingKind(
+    name="only_dataset_copies",
+    depends_on_data=False,
+    title="shared datasets that no other site has",
+    statement="no other running site has a complete copy of the shared datasets {}",
+    deploy=KEEP,
+    drain=KEEP,
+    move=PLAN,
+    retire=Outcome("warn", "first add a holder with atoll dataset keep NAME, or else push them again later"),
+    backup=Outcome("warn", "keep your own files, or add a holder with atoll dataset keep NAME"),
+    restore=Outcome("warn", "push them again, if there are any"),
+    is_known_to_members=True,
+    paths=LOCAL_MODELS.paths,
+)
 GUESTS: Final = HoldingKind(
     name="guests",
     title="sites that can call no other",

@@ -9,12 +9,13 @@ from agent.config.stored_documents import StoredDocuments
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.audit.feature import wire_audit
 from agent.daemon.core.addresses import Addresses
-from agent.daemon.core.dormant_feature import keep_looking
+from agent.daemon.core.dormant_feature import DormantFeature, keep_looking
 from agent.daemon.core.feature import wire_core
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
 from agent.daemon.core.restart import start_after_failure, start_again
 from agent.daemon.core.stored_settings import wire_stored_settings
+from agent.daemon.datasets import dormant as datasets
 from agent.daemon.enrolment.feature import wire_enrolment
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
@@ -99,6 +100,7 @@ async def _start(
     settings, progress = stored.layers.settings, packed_progress(stored.state)
     core, network, book, state = await open_core(settings, config, addresses, lifecycle, progress)
     core.add(wire_core(core))
+    await DormantFeature.add(core, datasets.WIRING, datasets.DORMANT)
     core.add(wire_upgrades(core))
     core.add(wire_witnesses(core))
     trust = core.add(wire_trust(core, book))

@@ -7,6 +7,7 @@ from typing import Any, Final, Generic, Literal, TypeVar
 from agent.wire import question_types as types
 from agent.wire.answers.audit import Flows
 from agent.wire.answers.backups import LastBackup
+from agent.wire.answers.datasets import SiteShards
 from agent.wire.answers.downloads import SiteDownloads
 from agent.wire.answers.enrolment import MachineDecided, Machines
 from agent.wire.answers.health import Checks, Draining, Log
@@ -127,6 +128,7 @@ CLOSE_USAGE = Question("close-usage", types.Nothing, UsageClosed, "admins", "ope
 # Jobs
 CODE_WAITING = Question("code-waiting", types.Nothing, types.WaitingCode, "members", "no data", _SINCE_0_2)
 DATASET_NAMES = Question("dataset-names", types.Nothing, types.DatasetNames, "members", "no data", _SINCE_0_3)
+HELD_SHARDS = Question("held-shards", types.Nothing, SiteShards, "members", "no data", Capability.SPLITS_JOBS)
 JOB_READINESS = Question(
     "job-readiness", types.DraftedJob, types.JobReadiness, "members", "no data", Capability.MOVED_CLASSES
 )

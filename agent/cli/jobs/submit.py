@@ -11,6 +11,7 @@ from typing import Any
 
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
 from agent.cli.bundles.wheel_targets import sites
+from agent.cli.datasets.queries import read_dataset
 from agent.cli.jobs.base_model_checks import BaseFile, prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
@@ -178,6 +179,8 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
     raw = with_recipe_code(raw)
     code = make_bundle(spec, file) if spec.code else None
     signer, client = caller.signer, caller.client
+    if spec.shared_name and (residency := read_dataset(client, spec.shared_name).residency) and not spec.residency:
+        raw, spec = {**raw, "residency": residency}, replace(spec, residency=tuple(residency))
     publisher = check_can_publish(client, signer, "job", spec.residency, model=spec.publish).publisher
     if publisher is not None and spec.publish:
         deploy_sites = spec.deploy_sites or publisher.sites

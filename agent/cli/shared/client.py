@@ -114,6 +114,10 @@ class AdminClient:
         """
         return work()
 
+    def within_residency(self, upload: Callable[[], T]) -> T:
+        """Make an upload that names a residency. If a login's site is outside, ``at_one_site`` turns to the next."""
+        return upload()
+
     def for_job(self, job: str) -> "AdminClient":  # noqa: ARG002
         """Return the client for a job's metrics and results. A login prefers a site within the job's residency."""
         return self

@@ -48,6 +48,7 @@ SHOWN_FROM_BYTES = 1 << 20
 _ONLY_READ = (
     "/1/publishing/",
     "/1/jobs/draft",
+    "/1/dataset-",
     "/1/contracts",
     "/1/uploads/",
     "/1/upload-room",
@@ -130,6 +131,17 @@ class LoginClient(AdminClient):
         finally:
             self._work.reset()
 
+    def within_residency(self, upload: Callable[[], T]) -> T:
+        """See ``AdminClient``."""
+        work = self._work
+        try:
+            return upload()
+        except OutsideResidency as error:
+            if work.site is None:  # every site has refused
+                raise
+            work.given_up[work.site] = OutsideResidency(describe(work.site), why=error.what)
+            raise _SiteChanged from None
+
     def for_job(self, job: str) -> AdminClient:
         """See ``AdminClient``. If no site is within, this one says what it withholds."""
         sites = self._invitation.sites
@@ -157,13 +169,7 @@ class LoginClient(AdminClient):
                     refresh_upload(self, earlier)
 
         def send() -> StoredBlob:
-            try:
-                stored = upload_in_pieces(self, file, size, residency, on_piece)
-            except OutsideResidency as error:
-                if work.site is None:  # every site has refused
-                    raise
-                work.given_up[work.site] = OutsideResidency(describe(work.site), why=error.what)
-                raise _SiteChanged from None
+            stored = self.within_residency(partial(upload_in_pieces, self, file, size, residency, on_piece))
             work.uploaded.append(stored)
             return stored
 

@@ -40,7 +40,14 @@ def upload_in_pieces(
     if manifest.bytes != size:
         raise UsageError("the file has changed while it was read", mend="run the command again")
     stored = StoredBlob(digest=digest_of(encode(manifest)).hex(), bytes=size)
-    piece_bytes, piece = CHUNK_BYTES, b""
+    return send_in_pieces(client, file, stored, residency, show)
+
+
+def send_in_pieces(
+    client: AdminClient, file: BinaryIO, stored: StoredBlob, residency: Sequence[str], show: ShowProgress
+) -> StoredBlob:
+    """As ``upload_in_pieces``, for a file whose digest is known."""
+    size, piece_bytes, piece = stored.bytes, CHUNK_BYTES, b""
     at, most, progressed_at = 0, -1, time.monotonic()
     while True:
         sent_at = time.monotonic()

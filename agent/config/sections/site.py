@@ -93,6 +93,10 @@ class StorageSection(Struct):
     """How long a blob is kept if neither the catalog nor a job refers to it, seconds. A model that is being published
     arrives before its catalog entry."""
 
+    shard_cache_bytes: Annotated[int, AtLeast(1 << 16, high=1 << 50)] = setting(8 << 30, ANY_ADMIN, is_live=True)
+    """Disk space for the shards of shared datasets that this site fetches to train on, bytes. Those of one round must
+    fit. The whole copies that it keeps as a holder do not count."""
+
     outbox_mib: Annotated[int, Between(1, 1 << 20)] = setting(256, ANY_ADMIN, is_live=True)
     """Disk for the events of streams, MiB. When it is full, the oldest are dropped."""
 

@@ -91,7 +91,7 @@ def _relay_place(site: Site, decision: Decision) -> str:
 
 
 def _identify(site: Site, digest: Digest, receiver: Receiver | None) -> tuple[str, str]:
-    """Return the model or job that a blob belongs to, and what it is there."""
+    """Return the model, dataset or job that a blob belongs to, and what it is there."""
     versions = [version for version in site.versions.all_versions().values() if digest in version.blobs]
     if len(versions) > 1 and receiver is not None:
         # Unrelated models of tables share their packages, which leave for a model that the receiver may have.
@@ -99,6 +99,8 @@ def _identify(site: Site, digest: Digest, receiver: Receiver | None) -> tuple[st
         versions.sort(key=lambda version: not is_within(receiver.jurisdiction, version.residency, groups))
     if versions:
         return f"{versions[0].name}:{versions[0].version}", "model"
+    if (claim := (site.site_blobs.dataset_claims or {}).get(digest)) is not None:
+        return claim.owner, "dataset"
     # Several jobs may have the same code, and it leaves for one that still runs.
     for job, machine in sorted(site.site_jobs.machines.items(), key=lambda item: item[1].is_over):
         if content := machine.content_of(digest):

@@ -444,12 +444,14 @@ class AdminJobs:
             Busy: no committee can be formed now.
             Refused: see ``agent.daemon.jobs.draft_checks``.
         """
+        from agent.daemon.datasets.job_drafts import resolve_shared_data  # noqa: PLC0415
         from agent.daemon.jobs.draft_checks import check_earlier_residency, check_recipe_is_understood  # noqa: PLC0415
         from agent.daemon.jobs.tied_weights import digest_in_rounds, may_tie_once  # noqa: PLC0415
 
         base = spec.base and await asyncio.to_thread(digest_in_rounds, self._blobs, spec.base)
         check_earlier_residency(self._site, replace(spec, base=base), start_job)
         check_recipe_is_understood(self._site, spec)
+        shared_data = await resolve_shared_data(self._site, self._questions, spec)
         nonce = os.urandom(8)
         mark = hashlib.sha256(nonce + repr(spec).encode()).hexdigest()[:8]
         identifier = JobId(f"{spec.name}-{mark}")
@@ -477,7 +479,7 @@ class AdminJobs:
             job = replace(job, trees=replace(job.trees, has_fine_bins=False))
         if job.code or job.base or job.start:
             job = replace(job, origin=self._site.me, start_job=start_job, ties_once=may_tie_once(self._site, job))
-        return spec.dated(job, wall_s())
+        return spec.dated(replace(job, shared_data=shared_data), wall_s())
 
     def _with_older_trees(self, job: Job) -> list[SiteId]:
         """Living sites that can take part in a job with trees only if it has coarse bins."""
@@ -498,10 +500,13 @@ class AdminJobs:
 
     async def job_warning(self, job: Job) -> str:
         """What the author of a new job should know; empty if nothing."""
+        from agent.daemon.datasets.job_drafts import has_shared_namesake  # noqa: PLC0415
         from agent.daemon.jobs.draft_checks import unserved_result  # noqa: PLC0415
 
         missing = "" if job.shared_name else without_data(job.dataset, self._site.settings.datasets, this_site())
         found = [missing, unserved_result(self._site, job)]
+        if has_shared_namesake(self._site, job.dataset):
+            found.append(f'for the shared dataset of that name, write dataset = "shared:{job.dataset}"')
         if not missing and not self._site.settings.can_train:
             found.append(f"{this_site()} takes no part: {self._site.settings.why_not}")
         found.append(await self.privacy.warning(job))

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from agent.config.data_origins import source_origins
-from agent.config.holding_kinds import ONLY_COPIES
+from agent.config.holding_kinds import ONLY_COPIES, ONLY_DATASET_COPIES
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
 from agent.daemon.core.version_residency import forbidden_versions, list_versions
@@ -16,6 +16,7 @@ from agent.foundation.state_entries import StateFolder
 from agent.logic.identity.claims import Claims
 from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Job, Release
+from agent.wire.documents.shared_dataset import SharedDataset
 from agent.wire.residency_matching import is_within
 
 
@@ -64,6 +65,14 @@ async def obstacles(core: Core, place: str) -> list[str]:
             for name in await core.holdings.find(ONLY_COPIES, site.me, Change("move"))
             if name in forbidden
         ]
+    datasets = site.catalog.of_kind(SharedDataset)
+    if bound := {version.title for version in datasets if not is_within(place, version.residency, site.trust.groups)}:
+        found += [
+            f"it has the only copy of dataset {name}, which may not be in {place}: add a holder with"
+            " `atoll dataset keep`, or remove the dataset"
+            for name in await core.holdings.find(ONLY_DATASET_COPIES, site.me, Change("move"))
+            if name in bound
+        ]
     found += [
         f"this program lacks the feature that can tell whether {path} may be in {place}: take it off the machine"
         for path in find_unreadable(settings.state_dir, RESTRICTED)
@@ -81,6 +90,17 @@ async def deletions(core: Core, place: str) -> list[str]:
     for store in list_stores():
         records += await store.describe_deleted_records(core, place)
     return cleanup_for(core, place)[1] + records
+
+
+def _sort_shards(site: Site, place: str) -> dict[str, set[Digest]]:
+    """Return the shards that are here, by the reason why they cannot go to ``place``; empty for those that can."""
+    found: dict[str, set[Digest]] = {}
+    for digest, claim in (site.site_blobs.dataset_claims or {}).items():
+        if digest in site.held and claim.residency is not None:
+            is_allowed = is_within(place, claim.residency, site.trust.groups)
+            text = "" if is_allowed else f"dataset {claim.owner}, which must stay in {', '.join(claim.residency)}"
+            found.setdefault(text, set()).add(digest)
+    return found
 
 
 def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
@@ -107,6 +127,11 @@ def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
             named |= blobs
     if told:  # these caches were made from models and jobs, and are filled again
         paths += [*(settings.state_dir / StateFolder.ENGINES).glob("*"), *settings.packages_dir.glob("*")]
+    shards = _sort_shards(site, place)
+    kept |= shards.pop("", set())
+    for text, digests in shards.items():
+        told.append(text)
+        named |= digests
     if unnamed := site.held - kept - named:
         told.append(f"blobs that no model or job names: {len(unnamed)}")
     for text, files in _forbidden_records(core, place):

@@ -21,10 +21,11 @@ from agent.wire.catalog_documents import Document, Key
 from agent.wire.documents.applied_file import FILE
 from agent.wire.documents.kinds import FILE_KINDS, KINDS, key_of
 from agent.wire.documents.publisher import KEY_CLAIM, PUBLISHER
+from agent.wire.documents.shared_dataset import DATASET
 from agent.wire.messagepack_codec import unpack
 
 KINDS_FOR_EVERY_LOGIN = frozenset(
-    {"model", "deployment", "fallback", "stream", "policy", "application", "job", FILE}
+    {"model", "deployment", "fallback", "stream", "policy", "application", "job", DATASET, FILE}
     | {"submitter", "reviewer", "review", PUBLISHER, KEY_CLAIM}
 )
 """Publishing and training need these. The others have settings, or the hashes of tokens."""

@@ -26,7 +26,7 @@ FOLDER: Final = "shards"
 
 
 class ShardSource(Protocol):
-    """What is used of ``agent.drivers.datasets.shard_cache.ShardCache``."""
+    """What is used of ``agent.daemon.datasets.shard_cache.ShardCache``."""
 
     async def index(self, digest: Digest, /) -> DatasetIndex:
         """Return a dataset's index."""

@@ -23,6 +23,7 @@ _WORDS: Final = {
     "rounds": "the shared model and the records of job {}",
     "submitted": "the code or other submitted files of job {}",
     "model": "model {}",
+    "dataset": "shards of the shared dataset {}",
     "files": "files of job or model {}",
     "other": "{}",
 }

@@ -16,6 +16,7 @@ from agent.wire.documents.applied_file import FILE, AppliedFile
 from agent.wire.documents.fallback import FALLBACK, Fallback, name_fallback
 from agent.wire.documents.kinds import key_of
 from agent.wire.documents.publisher import KEY_CLAIM, KeyClaim, Publisher
+from agent.wire.documents.shared_dataset import DATASET, SharedDataset
 
 MODEL_KINDS: Final = ("model", "deployment", FALLBACK, FILE)
 DATED_AHEAD_MS_MAX: Final = 10 * 60 * 1000
@@ -63,6 +64,9 @@ def check_kind(holder: KeyHolder, kind: str) -> None:
     elif kind == "job":
         if not holder.may_submit_jobs:
             raise out_of_scope(holder.publisher, "submit training jobs", "--jobs")
+    elif kind == DATASET:
+        if not holder.may_submit_jobs:
+            raise out_of_scope(holder.publisher, "publish datasets", "--jobs")
     elif kind not in MODEL_KINDS:
         raise out_of_scope(holder.publisher, f"sign a resource of the kind {kind}")
 
@@ -80,6 +84,8 @@ def check_scope(holder: KeyHolder, body: Body) -> None:
             check_place(publisher, body)
         case Job():
             _check_job(holder, body)
+        case SharedDataset() if not may_use_model(publisher, body.dataset):
+            raise out_of_scope(publisher, f"change the dataset {body.dataset}", "--models")
         case Fallback() if body.name != name_fallback(body.requested):
             raise out_of_scope(publisher, f"replace the fallback of {body.name}")
         case Fallback() if not may_build_on(publisher, body.model):

@@ -49,6 +49,7 @@ from agent.logic.training.recipe_permission import recipe_refusal
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import NO_EXTENSION, Job, JobLength, Key, ModelVersion
 from agent.wire.documents.kinds import capability_for_job
+from agent.wire.documents.shared_dataset import SharedDataset, find_by_index
 from agent.wire.membership_records import SiteRecord
 from agent.wire.messagepack_codec import pack
 from agent.wire.residency_matching import is_within, stays_within
@@ -287,7 +288,10 @@ class SiteJobContext:
         return "approved" if allowed == "signers" and relies_on_code else allowed
 
     def _label_refusal(self, job: Job) -> str:
-        label = self.settings.dataset_labels.get(job.dataset, ())
+        shared = job.shared_data and find_by_index(
+            self._catalog.of_kind(SharedDataset), job.shared_data, job.shared_name
+        )
+        label = shared.residency if shared else self.settings.dataset_labels.get(job.dataset, ())
         if not stays_within(job.residency, label, self._identities.groups):
             asked = ", ".join(job.residency) or "anywhere"
             return (

@@ -29,6 +29,7 @@ from agent.wire.catalog_documents import Body, Deployment, Document, Job, Key, M
 from agent.wire.documents.applied_file import AppliedFile, key_hash
 from agent.wire.documents.kinds import key_of
 from agent.wire.documents.publisher import KeyClaim
+from agent.wire.documents.shared_dataset import SharedDataset, find_current
 from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX
 from agent.wire.residency_matching import Group, stays_within
 
@@ -76,6 +77,10 @@ class PublisherRules(Struct):
                 if body.publish:
                     self.check_residency(holder, body.publish, body.residency)
                 self._check_files(holder, {body.start, body.base, body.code, body.wheels} - {b""}, body.residency)
+            case SharedDataset():
+                if body.is_active and (known := find_current(self.catalog.of_kind(SharedDataset), body.dataset)):
+                    self._check_within(holder, body.residency, known.residency, f"dataset {known.title}")
+                self._check_files(holder, {body.index}, body.residency)
             case AppliedFile():
                 self._check_record(holder, body)
             case KeyClaim():
@@ -132,6 +137,9 @@ class PublisherRules(Struct):
         for version in self.versions.values():
             is_allowed = may_build_on(publisher, version.name)
             yield _User(f"{version.name}:{version.version}", _own_files(version), version.residency, is_allowed)
+        for dataset in self.catalog.of_kind(SharedDataset):
+            is_allowed = may_build_on(publisher, dataset.dataset)
+            yield _User(f"dataset {dataset.title}", {dataset.index}, dataset.residency, is_allowed)
         keys = [other.author for other in holders_in(self.catalog) if other.name == holder.name]
         for job in self.catalog.of_kind(Job):
             is_submitter = any(is_own(job.id, author) for author in keys)
@@ -182,7 +190,7 @@ class PublisherRules(Struct):
 
 
 class _User(Struct):
-    """A version or job with its files."""
+    """A version, dataset or job with its files."""
 
     name: str
     files: set[bytes]

@@ -44,6 +44,7 @@ from agent.logic.site.mesh.membership_discovery_and_sync import SiteMembership, 
 from agent.logic.site.mesh.state_sync import digest8
 from agent.logic.site.model_load_overrides import ModelOverrides
 from agent.logic.site.models.blob_garbage_collection import BlobRetention
+from agent.logic.site.models.dataset_blobs import DatasetBlobs
 from agent.logic.site.models.model_and_blob_reconciliation import SiteBlobs
 from agent.logic.site.models.scaling_machine import ScalingMachine
 from agent.logic.site.publisher_submissions import PublisherRules
@@ -91,6 +92,8 @@ from agent.logic.site.site_events_and_effects import (
     SendReply,
     SettingsProgressed,
     SettingsRead,
+    ShardsClaimed,
+    ShardsPlanned,
     SiteEffect,
     SiteEvent,
     StopAnnounced,
@@ -332,6 +335,7 @@ class Site:
             parts=set(stored.parts),
             emit=self.emit,
         )
+        self.dataset_blobs = DatasetBlobs(site_blobs, self.blob_retention, self.emit)
         self.labels, self.versions = site_blobs.labels, site_blobs.versions
         self.site_models = site_blobs.site_models
         self.upgrade = SiteUpgrade(
@@ -403,6 +407,7 @@ class Site:
             case BlobStored(digest):
                 self.arriving.discard(digest)
                 self.blob_retention.stored(digest, now)
+                self.dataset_blobs.stored(digest)
                 self.site_blobs.stored(digest, now)
                 self._job_effects(self.site_jobs.blob(event, now), now)
             case BlobFailed(digest) if self.site_blobs.search.goes_on(digest, now):
@@ -410,6 +415,7 @@ class Site:
             case BlobFailed(digest, reason):
                 self.arriving.discard(digest)
                 self.blob_retention.fetch_failed(digest)
+                self.dataset_blobs.fetch_ended(digest, reason)
                 self.site_blobs.spare_files.fetch_failed(digest, reason, now)
                 self.upgrade.fetch_failed(digest, now)
                 if self.site_models.fetch_failed(digest, reason, now):
@@ -423,7 +429,12 @@ class Site:
             case BlobDamaged(digest, is_missing):
                 self.site_blobs.damaged(digest, now, is_missing=is_missing)
             case BlobsFull():
+                self.dataset_blobs.on_full()
                 self.blob_retention.make_room(now)
+            case ShardsClaimed():
+                self.dataset_blobs.claim(event)
+            case ShardsPlanned():
+                self.dataset_blobs.carry_out(event)
             case CollectRequested(token, spared):
                 self._outbox.append(Resolved(token, self.blob_retention.collect(spared, now)))
             case BlobLoaded(digest, data):

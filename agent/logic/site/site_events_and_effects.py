@@ -136,6 +136,39 @@ class BlobsFull(Struct):
     """A blob was too large for the remaining space for blobs."""
 
 
+class ShardClaim(Struct):
+    """Why a blob belongs to a shared dataset."""
+
+    owner: str
+    """``NAME:VERSION``, or the name of a push that is under way."""
+    residency: tuple[str, ...] | None
+    """None during the push, when no other site may have it."""
+
+
+class ShardsClaimed(Struct):
+    """All blobs of shared datasets that may be here. Only ``ShardsPlanned`` deletes these."""
+
+    claims: Mapping[Digest, ShardClaim]
+
+
+class WantedShard(Struct):
+    """A shard or an index to fetch."""
+
+    digest: Digest
+    bytes_max: int
+    residency: tuple[str, ...]
+    holders: tuple[SiteId, ...]
+    peers: tuple[SiteId, ...]
+    """Sites that may have it in their caches."""
+
+
+class ShardsPlanned(Struct):
+    """The shard cache fetches and deletes these blobs."""
+
+    fetch: tuple[WantedShard, ...]
+    evict: tuple[Digest, ...]
+
+
 class CollectRequested(Struct):
     """The operator removes blobs that nothing refers to; ``Resolved(token, ...)`` lists them in hex."""
 
@@ -360,6 +393,8 @@ SiteEvent = (
     | FetchNoticed
     | BlobDamaged
     | BlobsFull
+    | ShardsClaimed
+    | ShardsPlanned
     | CollectRequested
     | BlobLoaded
     | JobEventReceived

@@ -23,6 +23,7 @@ from agent.wire.documents.applied_file import FILE, AppliedFile
 from agent.wire.documents.fallback import FALLBACK, Fallback, FallbackTable
 from agent.wire.documents.publisher import KEY_CLAIM, PUBLISHER, KeyClaim, Publisher
 from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
+from agent.wire.documents.shared_dataset import DATASET, SharedDataset
 from agent.wire.documents.site_move import MOVE, SiteMove
 from agent.wire.documents.stream import Stream, StreamTable
 from agent.wire.limits import OLDER_MODEL_FILES_MAX
@@ -299,6 +300,15 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         effect="other",
         needs=lambda _: Capability.PUBLISHERS,
         summary=lambda claim: f"accepted invitation {claim.name[:8]}: atoll publisher list",
+    ),
+    DocumentKind[SharedDataset](
+        25,
+        DATASET,
+        SharedDataset,
+        names=lambda version: (version.name, version.dataset),
+        jurisdictions=lambda version: version.residency,
+        expires=True,
+        summary=lambda version: f"dataset {version.title}: atoll dataset list",
     ),
 )
 PROTECTED_JOB_TAG: Final = 12

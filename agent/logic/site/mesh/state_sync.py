@@ -36,6 +36,7 @@ from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Body, Document, Job, Key, ModelVersion, Review, Reviewer, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.documents.publisher import KeyClaim
+from agent.wire.documents.shared_dataset import SharedDataset
 from agent.wire.limits import HEADS_MAX
 from agent.wire.membership_records import CertificateChain
 from agent.wire.mesh_calls import PRINT_BYTES, Introduction, Push, SyncReply, SyncRequest
@@ -334,8 +335,9 @@ class StateSync:
 
     def _take(self, document: Document, body: Body) -> bool:
         """Merge a checked document; returns whether it is new."""
-        is_publishers = self.is_publishers(document, body)
-        return self._catalog.merge(document, body, Capability.PUBLISHERS if is_publishers else Capability.BASE)
+        # Older sites pass on an admin's dataset unread, but would refuse a publisher's.
+        needs = Capability.SPLITS_JOBS if isinstance(body, SharedDataset) else Capability.PUBLISHERS
+        return self._catalog.merge(document, body, needs if self.is_publishers(document, body) else Capability.BASE)
 
     def is_publishers(self, document: Document, body: Body) -> bool:
         """Whether a checked document is valid only because a publisher's key, or its invitation's, has signed it."""

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 from typing import assert_never
 
 from agent.foundation.errors import Malformed
@@ -30,7 +30,9 @@ from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.models.model_and_blob_reconciliation import SiteBlobs
 from agent.logic.site.site_events_and_effects import GatewayChanged, LogMessage, SiteEffect
 from agent.wire.catalog_documents import ModelVersion, Release
+from agent.wire.documents.shared_dataset import SharedDataset
 
+References = dict[Digest, list[tuple[str, BlobUse]]]
 PARTS_MAX = 10_000
 """Partly fetched blobs remembered; any beyond are found at the next start."""
 
@@ -94,14 +96,22 @@ class BlobRetention:
         return self._retention.wake_at()
 
     # --- references ------------------------------------------------------------------------------
-    def references(self) -> dict[Digest, list[tuple[str, BlobUse]]]:
+    def references(self) -> References:
         """What refers to each blob, held or not: a text for a person, and what the blob is used for.
 
         Raises:
             Malformed: a job was decided by a newer version that this one cannot read, so any blob
                 may be needed.
         """
-        found: dict[Digest, list[tuple[str, BlobUse]]] = defaultdict(list, self._packages())
+        found = self.references_of_models_and_jobs()
+        for digest, claim in (self._site_blobs.dataset_claims or {}).items():
+            text = f"dataset {claim.owner}{', being pushed' if claim.residency is None else ''}"
+            found.setdefault(digest, []).append((text, BlobUse.WANTED))
+        return found
+
+    def references_of_models_and_jobs(self) -> References:
+        """As ``references``, without the shards of datasets, of which there may be a hundred thousand."""
+        found: References = defaultdict(list, self._packages())
         items = self._site_blobs.site_models.items.values()
         served = {(item.version.name, item.version.version) for item in items}
         # This site may be the only one that still has a version which it has chosen for itself.
@@ -152,7 +162,7 @@ class BlobRetention:
                 if digest != exported:  # listed as a model
                     yield digest, f"job {job}, ended", BlobUse.NAMED
 
-    def _packages(self) -> dict[Digest, list[tuple[str, BlobUse]]]:
+    def _packages(self) -> References:
         """Packages of the agent, which sites fetch from each other."""
         return {
             Digest(build.manifest): [(f"Atoll {release.version} for {build.machine}", BlobUse.NAMED)]
@@ -186,10 +196,8 @@ class BlobRetention:
         return known is not None and known.is_retired
 
     def _blobs(self, now: float) -> dict[Digest, Blob]:
-        try:
-            names = self.references()
-        except Malformed:
-            return {}  # any blob may be needed
+        if (names := self._read_references()) is None:
+            return {}
         found: dict[Digest, Blob] = {}
         here = set(self._site_blobs.held)
         if (leaving := self._retention.withdrawn) is not None:
@@ -199,19 +207,36 @@ class BlobRetention:
         is_for_own_work = not spares.may_lack_room(now) or any(
             item.needs_fetch for item in self._site_blobs.site_models.items.values()
         )
-        for digest in sorted(here | self._parts):
+        for digest in sorted(digest for digest in here | self._parts if not self._is_shard(digest)):
             uses = [use for _, use in names.get(digest, ())]
             use = max(uses, default=BlobUse.UNNAMED)
             is_retired = bool(uses) and use is BlobUse.UNNAMED
             found[digest] = Blob(use, digest in here, is_retired, is_for_own_work and digest in spares.digests)
         return found
 
+    def _read_references(self) -> References | None:
+        """Return None while any blob may be needed."""
+        if self._site_blobs.dataset_claims is None and self._catalog.of_kind(SharedDataset):
+            return None
+        try:
+            return self.references_of_models_and_jobs()
+        except Malformed:
+            return None
+
+    def _is_shard(self, digest: Digest) -> bool:
+        """Whether the shard cache decides on the blob. It does not know of the parts that failed fetches leave."""
+        blobs = self._site_blobs
+        return digest in (blobs.dataset_claims or ()) and (digest not in self._parts or blobs.search.is_running(digest))
+
     # --- effects ---------------------------------------------------------------------------------
     def _step(self, event: RetentionEvent, now: float) -> None:
+        read_references = cache(self._read_references)  # once for all shards of a dataset that was removed
         for effect in self._retention.step(event, now):
             match effect:
                 case ListBlobs():
                     self._step(BlobsListed(self._blobs(now)), now)
+                case Remove(digest, _) if self._is_wanted(digest, read_references()):  # since the check
+                    self._restore(digest, now)
                 case Remove(digest, why):
                     self._remove(digest, why, now)
                 case WithdrawBlob(digest):
@@ -222,9 +247,6 @@ class BlobRetention:
                     assert_never(effect)
 
     def _remove(self, digest: Digest, why: str, now: float) -> None:
-        if self._use_of(digest) is BlobUse.WANTED:  # it became needed since the check
-            self._restore(digest, now)
-            return
         if digest not in self._parts:
             self._site_blobs.spare_files.removed(digest, now)
         self._parts.discard(digest)
@@ -235,12 +257,10 @@ class BlobRetention:
         self._emit(LogMessage(f"blob {short(digest)} is removed: {why}"))
         self._site_blobs.site_models.retry_soon(now)
 
-    def _use_of(self, digest: Digest) -> BlobUse:
-        try:
-            names = self.references().get(digest, ())
-        except Malformed:
-            return BlobUse.WANTED
-        return max((use for _, use in names), default=BlobUse.UNNAMED)
+    def _is_wanted(self, digest: Digest, names: References | None) -> bool:
+        if names is None or self._is_shard(digest):
+            return True
+        return any(use is BlobUse.WANTED for _, use in names.get(digest, ()))
 
     def _withdraw(self, digest: Digest, now: float) -> None:
         self._withdrawn_label = self._site_blobs.withdraw(digest)

@@ -57,6 +57,7 @@ from agent.logic.site.site_events_and_effects import (
     PauseFetch,
     Persist,
     Resolved,
+    ShardClaim,
     SiteEffect,
     UnloadModel,
 )
@@ -124,6 +125,8 @@ class SiteBlobs:
         self.damaged_here: set[Digest] = set()
         """Complete blobs that are damaged on this site's disk and were not fetched again yet."""
         self.labels = BlobLabels()
+        self.dataset_claims: Mapping[Digest, ShardClaim] | None = None
+        """See ``ShardsClaimed``; None until the site has read its datasets."""
         self.site_models = SiteModels(
             held.__contains__, self._fetch_model, dict(crashes), self._accuracy_required, permission, transfers
         )
@@ -606,8 +609,10 @@ class SiteBlobs:
                 found[digest] = version.residency if known is None else _either(known, version.residency)
         self.labels.update(found)
 
-    def forget(self, digest: Digest) -> None:
-        """Remove a job's blob unless a model or another job needs it."""
+    def forget(self, digest: Digest, *, is_evicted: bool = False) -> None:
+        """Remove a job's blob, or a shard that the cache has evicted, unless something else needs it."""
+        if digest in (self.dataset_claims or ()) and not is_evicted:
+            return
         if any(machine.needs(digest) for machine in self._site_jobs.machines.values()):
             return
         models = [item.version for item in self.site_models.items.values()]

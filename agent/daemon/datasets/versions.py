@@ -1,0 +1,42 @@
+"""Which versions of shared datasets are in use, as a site's catalog and jobs say."""
+
+from difflib import get_close_matches
+
+from agent.foundation.errors import NotFound
+from agent.logic.site.site import Site
+from agent.wire.catalog_documents import Job
+from agent.wire.documents.shared_dataset import SharedDataset, find_current
+from agent.wire.residency_matching import is_within
+
+
+def list_running_jobs(site: Site) -> list[Job]:
+    """Return the jobs with a shared dataset that have not ended."""
+    machines = site.site_jobs.machines.values()
+    return [machine.job for machine in machines if machine.job.shared_data and not machine.is_over]
+
+
+def list_versions_in_use(site: Site) -> list[SharedDataset]:
+    """Return the active versions, and those that running jobs have begun with."""
+    used = {(job.shared_name, job.shared_data) for job in list_running_jobs(site)}
+    versions = site.catalog.of_kind(SharedDataset)
+    return [version for version in versions if version.is_active or (version.dataset, version.index) in used]
+
+
+def is_allowed_here(site: Site, version: SharedDataset) -> bool:
+    """Whether the site is within the version's residency."""
+    return is_within(site.identity.claims.jurisdiction, version.residency, site.identities.groups)
+
+
+def require_current(site: Site, dataset: str) -> SharedDataset:
+    """Return the version that new jobs get; raises ``NotFound``."""
+    versions = site.catalog.of_kind(SharedDataset)
+    if (current := find_current(versions, dataset)) is not None:
+        return current
+    similar = get_close_matches(dataset, {version.dataset for version in versions if version.is_active})
+    raise NotFound(
+        f"there is no shared dataset {dataset!r:.80}",
+        why="it was removed" if any(version.dataset == dataset for version in versions) else "",
+        mend=f"did you mean {' or '.join(map(repr, similar))}?"
+        if similar
+        else "atoll dataset list shows all, and atoll dataset push publishes one",
+    )
