@@ -277,6 +277,14 @@ class Client:
                 _import_fitted_models().save_rows(Path(scratch), options)
             return str(commands.run("model push", [model], options, scratch=scratch)["model"])
 
+    def push_dataset(self, path: File, name: str | None = None, **options: object) -> dict[str, Any]:
+        """Publish a folder or file as ``atoll dataset push`` does, and return what ``atoll dataset show`` would.
+
+        Raises:
+            CommandFailed: the dataset is published, but a site has failed to get its copy.
+        """
+        return dict(self.run("dataset push", path, name=name, **options))
+
     def apply(self, file: File, *, prune: bool = False, same_file: bool = False, yes: bool = False) -> CatalogChanges:
         """Apply a catalog file as ``atoll apply`` does, and return what has changed.
 
