@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Annotated, Literal
 
 from agent.config.field_validators import IS_NAME_OR_STAR, absolute_path
-from agent.config.sections.strictness import allows_fewer, allows_less_code, is_lower, is_turned_off
+from agent.config.sections.strictness import allows_fewer, is_lower, is_turned_off
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, section, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
@@ -97,12 +97,13 @@ class LauncherSection(Struct):
 class SharedSection(Struct):
     """Which jobs may train here on a dataset of `atoll dataset push`. They never read this site's own datasets."""
 
-    code: Literal["none", "approved", "signers"] = setting("approved", DELEGATED, stricter=allows_less_code)
+    # Files that delegate ``training`` did not mean to let admins run code without approval.
+    code: Literal["none", "approved", "signers"] = setting("approved", FILE_ONLY, is_live=True)
     """Which code may run: `none` allows the shipped recipes only, `approved` also code whose digest the operator has
     approved at this site, `signers` the code of every job that may be submitted."""
 
     jobs: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_NAME_OR_STAR)] = setting(
-        ("*",), DELEGATED, stricter=allows_fewer
+        ("*",), DELEGATED, is_live=True, stricter=allows_fewer
     )
     """Names of the jobs that may train here. `["*"]` allows every job, and `[]` keeps this site out of all."""
 

@@ -89,6 +89,12 @@ _JOB_KEYS_ADDED = (
     "contract",
     "publish_if_worse",
     "is_start_altered",
+    "shared_data",
+    "round_steps",
+    "round_seconds",
+    "passes",
+    "extension",
+    "ties_once",
 )
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 _TABLES = {name: kind for name, kind in KINDS.items() if kind.table is not None}

@@ -7,6 +7,7 @@ can leave an update out, which shows, but it cannot claim to have counted it.
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from itertools import pairwise
 from typing import Literal
 
 from agent.foundation.errors import Malformed
@@ -87,7 +88,18 @@ def verify(
     findings += [
         f"update {update.hex()[:16]} was counted {times} times" for (_, update), times in seen.items() if times > 1
     ]
-    return UpdateAudit(rows, tuple(findings), len(chain))
+    return UpdateAudit(rows, (*findings, *_samples_counted_twice(chain)), len(chain))
+
+
+def _samples_counted_twice(chain: Mapping[int, Contributions]) -> list[str]:
+    """Name the first samples of a shared dataset that two updates of one epoch have."""
+    spans = sorted(
+        (span, number) for number, content in chain.items() for entry in content.entries for span in entry.spans
+    )
+    for (before, round_before), (span, round_) in pairwise(spans):
+        if (before.epoch, before.shard) == (span.epoch, span.shard) and span.first < before.end:
+            return [f"rounds {round_before} and {round_} count the same samples of shard {span.shard} in one epoch"]
+    return []
 
 
 class RegionAudit(Struct):

@@ -55,7 +55,8 @@ def _find_misfits_of_shared_dataset(raw: RawKeys) -> Iterator[tuple[str, str]]:
         "time_column": "the samples are shuffled, and the folder val holds those for evaluation; remove it",
         "group_column": "the folder val holds the samples for evaluation; remove it",
     }
-    yield from ((key, why) for key, why in reasons.items() if raw.get(key))
+    # An empty table asks for repeat with its defaults.
+    yield from ((key, why) for key, why in reasons.items() if raw.get(key) or raw.get(key) == {})
     if "epochs" in raw and raw.get("rule", "mean") != "mean":
         yield "rule", "the last samples of epochs may go to fewer sites than the rule needs; set rounds, not epochs"
     if raw.get("correction", "none") != "none":

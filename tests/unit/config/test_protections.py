@@ -38,6 +38,7 @@ LOOSE_AND_TIGHT = {
     ),
     "review": (f"review.reviewers = [{ALICE}, {BOB}]", f"review.reviewers = [{ALICE}]"),
     "training.enabled": ("true", "false"),
+    "training.shared.jobs": ('["*"]', "[]"),
     "training.code.update_mib": ("200", "1"),
     "training.code.processes": ("2", "1"),
     "training.code.nccl": ("true", "false"),

@@ -21,7 +21,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import Digest, JobId, SiteId
-from agent.logic.federation.rounds.participant import COUNTS_KEY, DATA_KEY
+from agent.logic.federation.rounds.participant import COUNTS_KEY, DATA_KEY, WORK_KEY, UpdateWork
 from agent.logic.federation.state.history import CommittedRound
 from agent.logic.federation.state.job_register_transitions import Contribution, Contributions, JobValue, State
 from agent.logic.membership.coordinates import Coordinate
@@ -32,6 +32,7 @@ from agent.logic.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY
 from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import pack
+from agent.wire.training_work import Span, Work
 from tests.unit.daemon.sites_for_outside import JOB as A_JOB
 
 ME, NEW = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
@@ -149,7 +150,9 @@ async def test_a_promise_and_an_open_update_come_back(tmp_path: Path) -> None:
     counts = Put("meta", {"key": f"{COUNTS_KEY}j-2", "value": pack(MetricCounts(4, 2.0))})
     report = DataReport((ColumnInfo("age", "numbers"),))
     data = Put("meta", {"key": f"{DATA_KEY}j-2", "value": pack(report)})
-    await store.commit([Put("register", promise), Put("updates", update), counts, data])
+    trained_on = UpdateWork((Span(0, 4, 10, 9),), Work(900, "tokens", 3, 1.5))
+    work = Put("meta", {"key": f"{WORK_KEY}j-2", "value": pack(trained_on)})
+    await store.commit([Put("register", promise), Put("updates", update), counts, data, work])
     jobs = (await restore(store, BlobStore(tmp_path / "blobs"), ME)).jobs
     register = jobs[JobId("j-1")].register
     assert register is not None
@@ -158,6 +161,7 @@ async def test_a_promise_and_an_open_update_come_back(tmp_path: Path) -> None:
     assert open_ is not None
     assert (open_.round, open_.samples, open_.metrics) == (3, 9, (("loss", 0.5),))
     assert (open_.counts, open_.data) == (MetricCounts(4, 2.0), report)
+    assert UpdateWork(open_.spans, open_.work) == trained_on
     await store.close()
 
 

@@ -13,6 +13,7 @@ from agent.logic.federation.state.job_register_transitions import (
     blob_digest,
 )
 from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.training_work import Span
 from tests.unit.logic.federation.federated_site import ANNA, BERT, ME, contributions, digest, value
 
 MINE = [Update(n, digest(f"p{n - 1}"), digest(f"mine{n}"), 10 * n, ()) for n in (1, 2, 3)]
@@ -40,6 +41,16 @@ def test_each_update_is_counted_or_not_or_still_open() -> None:
     assert [row.standing for row in inclusion.rows] == ["counted", "not counted", "open"]
     assert (inclusion.rows[0].among, inclusion.rows[0].aggregator) == (2, ANNA)
     assert (inclusion.findings, inclusion.rounds) == ((), 2)
+
+
+def test_samples_of_a_shared_dataset_that_count_twice_in_an_epoch_are_told() -> None:
+    def findings(span: Span) -> tuple[str, ...]:
+        first, first_data, _ = contributions(1, None, Contribution(ANNA, digest("a1"), 5, spans=(Span(0, 3, 0, 5),)))
+        second, second_data, _ = contributions(2, first, Contribution(BERT, digest("b2"), 5, spans=(span,)))
+        return found(second, {first: first_data, second: second_data}).findings
+
+    assert findings(Span(0, 3, 4, 5)) == ("rounds 1 and 2 count the same samples of shard 3 in one epoch",)
+    assert findings(Span(0, 3, 5, 5)) == findings(Span(1, 3, 0, 5)) == findings(Span(0, 4, 0, 5)) == ()
 
 
 def test_a_job_that_has_not_begun_has_counted_nothing() -> None:
