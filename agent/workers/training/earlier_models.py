@@ -33,7 +33,7 @@ class EarlierModels:
         """``keeps_state``: False if no optimizer may carry anything from one attempt to the next."""
         self._keeps_state = keeps_state
         self._models: list[ref[nn.Module]] = []
-        self._names: Any = WeakIdKeyDictionary()  # type: ignore[no-untyped-call]
+        self._names: Any = WeakIdKeyDictionary()
         """The name that each earlier parameter had in its model."""
         self._following: WeakSet[Optimizer] = WeakSet()
         """Optimizers that were found to be meant for the round's model."""

@@ -1,6 +1,7 @@
 """The steps of one round at a site: where their batches come from, when they end, and what work they were."""
 
 import math
+import operator
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -120,7 +121,7 @@ class RoundSteps:
             TypeError: the data have no batches, or have their own size.
             ValueError: the size is not positive, or columns differ in length.
         """
-        if size is not None and (not isinstance(size, int) or size < 1):
+        if size is not None and operator.index(size) < 1:
             raise ValueError(f"the size of a batch must be a positive integer, not {size!r}")
         self.has_looped = True
         division = Division(size or self._job.batch, self._rank, part_rows_min)

@@ -58,7 +58,8 @@ class Run:
 
     def keep(self, name: str, make: Callable[[], KeptT]) -> KeptT:
         """Return the object of this name; ``make`` is called only if this process does not have it yet."""
-        if not callable(make) or isinstance(make, nn.Module):
+        given: object = make  # the job's code may pass anything
+        if not callable(given) or isinstance(given, nn.Module):
             raise TypeError(f"run.keep needs a function that makes the object: write run.keep({name!r}, lambda: ...)")
         if name not in self._kept:
             self._kept[name] = make()

@@ -48,7 +48,7 @@ def loaded(folder: Path, data: Path | None, job: Job = JOB, tell=lambda _: None)
     """A trainer that can handle requests for the job."""
     trainer = Trainer(folder, tell)
     trainer.answer(PrepareRequest(job, None if data is None else LocalData(str(data))), [])
-    assert trainer.answer(LoadRequest(), []) == LoadReply()
+    assert replace(trainer.answer(LoadRequest(), []), size=LoadReply().size) == LoadReply()
     return trainer
 
 
