@@ -4,10 +4,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from peft import LoraConfig, get_peft_model
-from torch import nn
 
 
-def with_lora(model: Any, settings: Mapping[str, Any]) -> nn.Module:
+def with_lora(model: Any, settings: Mapping[str, Any]) -> Any:
     """Return the model with its weights frozen, and an adapter in float32."""
     adapter = LoraConfig(
         task_type="CAUSAL_LM",

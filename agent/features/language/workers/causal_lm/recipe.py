@@ -82,7 +82,7 @@ class Recipe:
             options["dtype"] = torch.bfloat16
         model: Any
         if settings["from_scratch"]:
-            model = AutoModelForCausalLM.from_config(self._config, **options)  # type: ignore[no-untyped-call]
+            model = AutoModelForCausalLM.from_config(self._config, **options)
         else:
             model, report = AutoModelForCausalLM.from_pretrained(self._base, output_loading_info=True, **options)
             if missing := sorted(report["missing_keys"]):
@@ -148,7 +148,7 @@ class Recipe:
     def _make_optimizer(self, model: nn.Module, device: torch.device) -> torch.optim.Optimizer:
         """Biases and the scales of norms get no weight decay."""
         trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
-        groups = [
+        groups: list[dict[str, Any]] = [
             {"params": [weight for weight in trained if weight.dim() > 1]},
             {"params": [weight for weight in trained if weight.dim() <= 1], "weight_decay": 0.0},
         ]
