@@ -2,6 +2,7 @@
 
 # ruff: noqa: ARG002 - the subclasses use the arguments
 
+from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
@@ -9,7 +10,6 @@ from agent.cli.jobs.replaced_version import ReplacedVersion
 from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import CodeBundle
-from agent.logic.datasets.index import DatasetIndex
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.federation.job_spec_code_recipes import CAUSAL_LM_CODE, DETECTOR_CODE
 
@@ -30,8 +30,11 @@ class CodeRecipe:
         """Check the base's folder, and give the one that sites get."""
         return nullcontext(folder)
 
-    def check_dataset(self, spec: JobSpec, code: CodeBundle, index: DatasetIndex) -> None:
-        """Raise ``UsageError`` if the job cannot train on this shared dataset; ``code`` has its base's settings."""
+    def check_dataset(self, spec: JobSpec, code: CodeBundle, columns: Mapping[str, str], sequence: int) -> None:
+        """Raise ``UsageError`` if the job cannot train on its shared dataset.
+
+        ``code`` has its base's settings. ``columns``, with their kinds, and ``sequence``: as in ``DatasetIndex``.
+        """
 
 
 class CausalLmRecipe(CodeRecipe):

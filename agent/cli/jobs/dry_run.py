@@ -123,7 +123,8 @@ def try_job(args: argparse.Namespace) -> int:
         _shared_dataset(spec, args) as shared,
     ):
         if shared is not None and packed is not None and (recipe := find_code_recipe(spec)):
-            recipe.check_dataset(spec, packed, shared.contents)
+            columns = {column.name: column.kind for column in shared.contents.columns}
+            recipe.check_dataset(spec, packed, columns, shared.contents.sequence)
         if start is not None:
             match_start(start, packed, base, lambda: admin_client(args))
         bundle = packed and replace(packed, wheels=wheels.lock)

@@ -15,7 +15,7 @@ from agent.cli.datasets.queries import read_dataset
 from agent.cli.jobs.base_model_checks import BaseFile, prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.cli.jobs.code_recipes import lost_classes
+from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes
 from agent.cli.jobs.privacy_steps import PrivacySteps
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.start_matching import match_start
@@ -179,7 +179,8 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
     raw = with_recipe_code(raw)
     code = make_bundle(spec, file) if spec.code else None
     signer, client = caller.signer, caller.client
-    if spec.shared_name and (residency := read_dataset(client, spec.shared_name).residency) and not spec.residency:
+    dataset = read_dataset(client, spec.shared_name) if spec.shared_name else None
+    if dataset is not None and (residency := dataset.residency) and not spec.residency:
         raw, spec = {**raw, "residency": residency}, replace(spec, residency=tuple(residency))
     publisher = check_can_publish(client, signer, "job", spec.residency, model=spec.publish).publisher
     if publisher is not None and spec.publish:
@@ -189,6 +190,8 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
     if code is not None and spec.statistics:
         code = load_part(PrivacySteps)().add_statistics_of_sites(code, spec, file, caller)
     code, base = temporary.enter_context(prepared_base(spec, file, code, will_train=False))
+    if code and dataset is not None and dataset.columns is not None and (recipe := find_code_recipe(spec)):
+        recipe.check_dataset(spec, code, {column.name: column.kind for column in dataset.columns}, dataset.sequence)
     base_path = None if base is None else base.path
     has_kind = "publish_as" in raw
     if code and (base or spec.publish) and (kind := check_without_data(spec, code, base_path, has_kind=has_kind)):

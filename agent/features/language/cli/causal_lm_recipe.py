@@ -1,7 +1,7 @@
 """Makes the code of a job with ``recipe = "causal-lm"``, and checks its base and its shared dataset."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from importlib.resources import files
@@ -16,7 +16,7 @@ from agent.features.language.logic.decoder_architectures import ARCHITECTURES
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.base_folder import FOLDER, VOCABULARY
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile
-from agent.logic.datasets.index import TOKENS, DatasetIndex
+from agent.logic.datasets.index import TOKENS
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.federation.job_spec_causal_lm_keys import COLUMN_KEYS
 
@@ -89,10 +89,10 @@ class TransformersCausalLm(CausalLmRecipe):
             )
         yield folder
 
-    def check_dataset(self, spec: JobSpec, code: CodeBundle, index: DatasetIndex) -> None:
+    def check_dataset(self, spec: JobSpec, code: CodeBundle, columns: Mapping[str, str], sequence: int) -> None:
         """See ``CodeRecipe``."""
         what, settings = f"the job cannot train on {spec.dataset}", spec.arguments
-        kinds = {column.name.casefold(): column.kind for column in index.columns} or {TOKENS: "nested"}
+        kinds = {name.casefold(): kind for name, kind in columns.items()} or {TOKENS: "nested"}
         wanted = _wanted_columns(spec)
         if len(found := [name for name in wanted if name in kinds]) != 1:
             names = clean(abridged([*kinds], COLUMNS_SHOWN_MAX))
@@ -111,10 +111,10 @@ class TransformersCausalLm(CausalLmRecipe):
             raise UsageError(what, why=f"it holds chats, and {spec.base} has no chat template", mend=mend)
         config = json.loads(base["config.json"]) | settings["config"]
         positions = config.get("max_position_embeddings") or config.get("n_positions")
-        if isinstance(positions, int) and not settings["sequence"] and index.sequence > positions + 1:
+        if isinstance(positions, int) and not settings["sequence"] and sequence > positions + 1:
             raise UsageError(
                 what,
-                why=f"its rows have {index.sequence} tokens, and the model has {positions} positions",
+                why=f"its rows have {sequence} tokens, and the model has {positions} positions",
                 mend=f"cut them with sequence = {positions} under [causal_lm]",
             )
 

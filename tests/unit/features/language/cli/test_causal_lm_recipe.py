@@ -11,7 +11,6 @@ from agent.cli.jobs.code_recipes import find_code_recipe
 from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import parse_bundle, words
-from agent.logic.datasets.index import DatasetColumn, DatasetIndex
 from agent.logic.federation.job_spec_causal_lm_keys import METRICS
 from agent.logic.federation.job_spec_code_recipes import with_recipe_code
 from agent.logic.training.safetensors_header import parse_tensor_file
@@ -102,24 +101,22 @@ def test_an_architecture_that_sites_cannot_serve_is_refused_without_building_it(
         prepare(job_file, causal_lm=SCRATCH, publish="lm")
 
 
-def table_index(**kinds):
-    return DatasetIndex("jsonl", (), tuple(DatasetColumn(name, kind) for name, kind in kinds.items()))
-
-
 @pytest.mark.parametrize(
-    ("index", "told", "remedy"),
+    ("columns", "sequence", "told", "remedy"),
     [
-        (table_index(Body="text"), "and has body", {"text_column": "Body"}),
-        (table_index(text="text", input_ids="nested"), "exactly one", {"tokens_column": "input_ids"}),
-        (table_index(text="integer", title="text"), "holds no text", {"text_column": "title"}),
-        (table_index(messages="nested"), "no chat template", {"chat_template": "chat.jinja"}),
-        (DatasetIndex("tokens", (), sequence=66), "66 tokens.*64 positions", {"sequence": 64}),
+        ({"Body": "text"}, 0, "and has body", {"text_column": "Body"}),
+        ({"text": "text", "input_ids": "nested"}, 0, "exactly one", {"tokens_column": "input_ids"}),
+        ({"text": "integer", "title": "text"}, 0, "holds no text", {"text_column": "title"}),
+        ({"messages": "nested"}, 0, "no chat template", {"chat_template": "chat.jinja"}),
+        ({}, 66, "66 tokens.*64 positions", {"sequence": 64}),
     ],
 )
-def test_a_shared_dataset_that_does_not_fit_is_refused_until_the_job_says_more(job_file, index, told, remedy):
+def test_a_shared_dataset_that_does_not_fit_is_refused_until_the_job_says_more(
+    job_file, columns, sequence, told, remedy
+):
     job_file.with_name("chat.jinja").write_text("{{ messages }}")
     spec, code, _ = prepare(job_file, causal_lm=SCRATCH)
     with pytest.raises(UsageError, match=told):
-        find_code_recipe(spec).check_dataset(spec, code, index)
+        find_code_recipe(spec).check_dataset(spec, code, columns, sequence)
     spec, code, _ = prepare(job_file, causal_lm=SCRATCH | remedy)
-    find_code_recipe(spec).check_dataset(spec, code, index)
+    find_code_recipe(spec).check_dataset(spec, code, columns, sequence)
