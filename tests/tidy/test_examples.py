@@ -121,6 +121,7 @@ def test_requests_have_a_route(example: Example) -> None:
 def test_the_page_of_the_job_file_has_every_key() -> None:
     page = (ROOT / "docs/reference/job-file.md").read_text()
     keys = {key.name for table in (JobSpec, PrivacyTable, TreesTable) for key in fields(table)} - {"privacy", "trees"}
+    keys -= {"passes", "takes_run"}  # derived from other keys, and from the code
     first_cells = "".join(re.findall(r"(?m)^\|[^|]*", page.partition("## Keys that exclude")[0]))
     assert set(re.findall(r"`(\w+)`", first_cells)) == keys
 

@@ -209,9 +209,8 @@ def test_a_failure_in_a_method_of_the_model_is_the_codes(data: LocalData, tmp_pa
 
 def load("""
     main = MAIN.replace("\ndef load(", state_dict, 1)
-    trainer = prepared(tmp_path, data, main)
     with pytest.raises(AttemptFailed, match=r"failed at job.py:\d+.*SystemExit: no") as raised:
-        trainer.answer(InitialiseRequest("0"), [])
+        prepared(tmp_path, data, main).answer(InitialiseRequest("0"), [])
     assert raised.value.fault.kind == "SystemExit"
 
 
