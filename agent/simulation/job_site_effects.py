@@ -185,7 +185,7 @@ class SimulatedEffects:
         self._update_of: dict[Digest, Digest] = {}
         """The update of each part."""
         self._link_free_at: dict[int, float] = {}
-        self._shards = fleet.scenario.shared and SimulatedShards(fleet, fleet.scenario.shared)
+        self._shards = SimulatedShards(fleet, fleet.scenario.shared) if fleet.scenario.shared else None
 
     def hold(self, site: JobSite, digest: Digest, data: bytes) -> None:
         """The blob is on the disk of ``site``."""
