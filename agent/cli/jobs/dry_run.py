@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
+from agent.cli.datasets.push import read_sharding_options
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.code_bundling import make_bundle
@@ -35,7 +36,6 @@ from agent.cli.jobs.train_signature import takes_run
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
-from agent.drivers.datasets.sharding.format_interface import ShardingOptions
 from agent.drivers.system.extras import require
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.installed_packages import version_of
@@ -59,6 +59,7 @@ from agent.wire.training_work import NO_WORK, WorkTotals
 PRINTED_CHARS_MAX = 20_000
 """If the code has printed more, only the end is shown."""
 COLUMN = 10
+HOLDOUT = 0.1
 SERVED = {"language": "merged language model with 8 bits", "pipeline": "merged text classifier"}
 ACROSS_ROWS = (
     "computes across rows: what it makes of a row depends on other rows, as with a fitted scaler, a mean for empty"
@@ -111,7 +112,8 @@ def try_job(args: argparse.Namespace) -> int:
     code = make_bundle(spec, file) if spec.code else None
     require("train", "a job cannot be tried here", ("torch", "safetensors"))
     notation = int(parse_notation(args.decimal or "", args.dates or ""))
-    sample = LocalData(str(args.data.resolve()), args.query, args.holdout, notation=notation)
+    holdout = HOLDOUT if args.holdout is None else args.holdout
+    sample = LocalData(str(args.data.resolve()), args.query, holdout, notation=notation)
     if code is not None and spec.statistics:
         code = load_part(PrivacySteps)().add_statistics_of_sample(code, spec, file, sample)
     # The simulated sites have the packages of this machine.
@@ -145,13 +147,17 @@ def try_job(args: argparse.Namespace) -> int:
 @contextmanager
 def _shared_dataset(spec: JobSpec, args: argparse.Namespace) -> Iterator[DryRunDataset | None]:
     """Cut ``--data`` into shards if the job names a shared dataset."""
+    options = read_sharding_options(args)
     if not spec.shared_name:
+        if flag := next((name for name, value in asdict(options).items() if value), ""):
+            why = f"the job reads each site's own dataset {spec.dataset!r}"
+            raise UsageError(f"--{flag.replace('_', '-')} is for a shared dataset", why=why, mend="leave it out")
         yield None
         return
     if flag := next((name for name in ("query", "decimal", "dates") if getattr(args, name)), ""):
         raise UsageError(f"--{flag} is not for a shared dataset", mend="leave it out")
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
-        yield DryRunDataset(args.data, ShardingOptions(), Path(scratch))
+        yield DryRunDataset(args.data, replace(options, holdout=args.holdout), Path(scratch))
 
 
 def _replaced(args: argparse.Namespace, spec: JobSpec, raw: dict[str, Any], *, has_predict: bool) -> ReplacedVersion:
