@@ -137,7 +137,7 @@ class SiteJobContext:
         """Those of ``SiteJobs``, which is made later."""
         self.notice_refusal: Callable[[Job], str] = lambda _: ""
         """Why a job waits so that the operator can stop it; set by the feature ``privacy``."""
-        self.no_room: dict[Digest, str] = {}
+        self._no_room: dict[Digest, str] = {}
         """Why files that were submitted with jobs did not fit here, with the figures."""
         self.is_behind = False
         """True while the catalog may have stricter settings than this site runs with."""
@@ -179,6 +179,13 @@ class SiteJobContext:
         """See ``JobContext``."""
         return digest in self._arriving
 
+    def fetch_failed(self, digest: Digest, reason: str) -> None:
+        """Remember if a job's file found no room, and forget the files of jobs that are gone."""
+        needed = {file for machine in self.machines.values() for file in self.needed(machine.job)}
+        is_for_room = reason.startswith((DISK_IS_FULL, QUOTA_IS_USED))
+        reasons = self._no_room | {digest: reason[:NO_ROOM_CHARS_MAX] if is_for_room else ""}
+        self._no_room = {file: why for file, why in reasons.items() if file in needed}
+
     def refusal(self, job: Job) -> str:
         """Why this site does not train for ``job``; empty if it does."""
         if why := self._access_refusal(job):
@@ -194,7 +201,7 @@ class SiteJobContext:
                 job.start: "the parameters that the job starts from",
             }
             what = names.get(missing[0], "the job's packages")
-            no_room = "" if self.is_arriving(missing[0]) else self.no_room.get(missing[0], "")
+            no_room = "" if self.is_arriving(missing[0]) else self._no_room.get(missing[0], "")
             fetching = f"this site has no room for {what}: {no_room}" if no_room else f"{STILL_FETCHES} {what}"
             reason = self.resting_because or fetching
         reason = reason or ("this site is draining" if self.is_draining else self.resting_because)
@@ -711,16 +718,7 @@ class SiteJobs:
 
     def blob(self, event: JobEvent, now: float) -> list[JobEffect]:
         """Give a blob's event to all jobs; ended ones may need the blob for their history."""
-        if isinstance(event, job_events.BlobFailed):
-            self._note_room(event)
         return [effect for job in list(self.machines) for effect in self.step(job, event, now)]
-
-    def _note_room(self, failed: job_events.BlobFailed) -> None:
-        """Remember if a job's file found no room, and forget the files of jobs that are gone."""
-        needed = {digest for machine in self.machines.values() for digest in self.needed(machine.job)}
-        is_for_room = failed.reason.startswith((DISK_IS_FULL, QUOTA_IS_USED))
-        reasons = self._context.no_room | {failed.digest: failed.reason[:NO_ROOM_CHARS_MAX] * is_for_room}
-        self._context.no_room = {digest: reason for digest, reason in reasons.items() if digest in needed}
 
     def replied(self, event: job_events.Replied, now: float) -> list[JobEffect] | None:
         """Give a job the reply to its call; None if no job made that call."""

@@ -418,6 +418,7 @@ class Site:
                 self.dataset_blobs.fetch_ended(digest, reason)
                 self.site_blobs.spare_files.fetch_failed(digest, reason, now)
                 self.upgrade.fetch_failed(digest, now)
+                self._job_context.fetch_failed(digest, reason)
                 if self.site_models.fetch_failed(digest, reason, now):
                     self.site_blobs.serving_changed(now)
                 if self.site_blobs.rollouts.own.by_model:  # it may have to give up its own version

@@ -98,12 +98,12 @@ def update_of(model: nn.Module, start: Parameters, share: Sequence[str]) -> Para
 
 
 def _pieces(name: str, tensor: Tensor, start: Parameters | None) -> Iterator[Floats]:
-    pieces = tensor.detach().reshape(-1).split(PIECE_VALUES)
+    pieces = torch.split(tensor.detach().reshape(-1), PIECE_VALUES)
     master = start.tensors.get(name) if start is not None and tensor.dtype in HALF_TYPES else None
     if master is None or master.shape != tensor.shape:  # the control process refuses another layout
         yield from (_as_float32(name, piece) for piece in pieces)
         return
-    for piece, before in zip(pieces, _view(master).reshape(-1).split(PIECE_VALUES), strict=True):
+    for piece, before in zip(pieces, torch.split(_view(master).reshape(-1), PIECE_VALUES), strict=True):
         change = piece.cpu().float() - before.to(tensor.dtype).float()
         yield (before + change).numpy()
 

@@ -48,7 +48,7 @@ def _map_without_reserve(weights: Path) -> None:
         with Path(filename).open("rb") as file:
             return torch.frombuffer(map_privately(file.fileno()), dtype=torch.uint8, count=nbytes).untyped_storage()
 
-    torch.UntypedStorage.from_file = staticmethod(from_file)  # type: ignore[method-assign, assignment]
+    torch.UntypedStorage.from_file = staticmethod(from_file)  # type: ignore[method-assign]
 
 
 def write_vocabularies(source: Path, files: Mapping[str, memoryview]) -> None:

@@ -162,7 +162,8 @@ class FineTuned:
                 return
             if obstacle := self.find_merge_obstacle():
                 raise ValueError(obstacle)
-            self.inner.save_pretrained(folder)
+            whole: Any = self.inner
+            whole.save_pretrained(folder)
             self._save_rest(folder)
 
     def write_archive(self, file: Path, *, is_unmerged: bool = False) -> None:
