@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path, PurePosixPath
 from typing import Final, Literal
@@ -125,15 +125,24 @@ def _measure(path: Path) -> int:
 
 
 def _list_folder(folder: Path, excluded: Sequence[str]) -> list[SourceFile]:
-    files = []
-    for path in _walk(folder, folder, excluded, set()):
+    files, matched = [], set[str]()
+
+    def is_excluded(path: Path) -> bool:
+        spellings = path.name, path.relative_to(folder).as_posix()
+        found = {pattern for pattern in excluded for text in spellings if fnmatchcase(text, pattern.rstrip("/"))}
+        matched.update(found)
+        return bool(found)
+
+    for path in _walk(folder, is_excluded if excluded else lambda _: False, set()):
         if len(files) == FILES_MAX:
             raise UsageError(f"{folder} has more than {FILES_MAX:,} files", mend="join them into JSON Lines")
         files.append(SourceFile(path, path.relative_to(folder).as_posix(), _measure(path)))
+    if unmatched := [pattern for pattern in excluded if pattern not in matched]:
+        raise UsageError(f"--exclude {unmatched[0]!r} matches nothing", mend=f"give a name, or a path below {folder}")
     return files
 
 
-def _walk(root: Path, folder: Path, excluded: Sequence[str], seen: set[Path]) -> Iterator[Path]:
+def _walk(folder: Path, is_excluded: Callable[[Path], bool], seen: set[Path]) -> Iterator[Path]:
     """Links are followed, because Hugging Face's cache consists of them; ``seen`` ends their circles."""
     if (resolved := folder.resolve()) in seen:
         return
@@ -144,13 +153,10 @@ def _walk(root: Path, folder: Path, excluded: Sequence[str], seen: set[Path]) ->
         raise unreadable(folder, error) from None
     for name in names:
         path = folder / name
-        spellings = name, path.relative_to(root).as_posix()
-        if any(fnmatchcase(text, pattern.rstrip("/")) for pattern in excluded for text in spellings):
-            continue
-        if name.startswith(".") or name in ("__MACOSX", "__pycache__"):
+        if is_excluded(path) or name.startswith(".") or name in ("__MACOSX", "__pycache__"):
             continue
         if path.is_dir():
-            yield from _walk(root, path, excluded, seen)
+            yield from _walk(path, is_excluded, seen)
         elif not _ABOUT_THE_DATA.fullmatch(name):
             yield path
 

@@ -46,16 +46,19 @@ class DatasetBlobs:
             self._label(digest)
         self._emit(GatewayChanged())
 
-    def carry_out(self, event: ShardsPlanned) -> None:
+    def carry_out(self, event: ShardsPlanned, now: float) -> None:
         """Delete and fetch shards."""
         site_blobs = self._site_blobs
         for digest in event.evict:
             site_blobs.forget(digest, is_evicted=True)
         for wanted in event.fetch:
+            must_pause = partial(site_blobs.site_models.must_pause, wanted.digest)
+            if must_pause(now):
+                self.on_fetched(wanted.digest, "this metered site waits for its hours for transfers")
+                continue
             self._sought.add(wanted.digest)
             self._label(wanted.digest)
             leads = LocationHints(wanted.residency, wanted.holders, guesses=partial(tuple, wanted.peers))
-            must_pause = partial(site_blobs.site_models.must_pause, wanted.digest)
             site_blobs.search.find(wanted.digest, leads, wanted.bytes_max, must_pause)
         self._emit(GatewayChanged())
 
