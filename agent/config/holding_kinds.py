@@ -120,8 +120,8 @@ DATASET_COPIES: Final = HoldingKind(
     drain=KEEP,
     move=PLAN,
     retire=Outcome("warn", "choose another site for each with atoll dataset keep NAME"),
-    backup=Outcome("hand over", "their shards come from the other holders"),
-    restore=Outcome("hand over", "it fetches them from the other holders"),
+    backup=Outcome("hand over"),
+    restore=Outcome("hand over"),
     is_known_to_members=True,
 )
 ONLY_DATASET_COPIES: Final = HoldingKind(

@@ -196,6 +196,8 @@ MACHINES = {
     "drivers/training/new_row_counts.py": {"_with_origin"},
     "drivers/training/row_files.py": {"RowFiles.opened"},
     "workers/data/sqlite_query.py": {"_address"},
+    "drivers/datasets/sharding/shard_cutting.py": {"ShardCutter._read"},  # text goes to ``text_lines.py``
+    "daemon/datasets/shard_cache.py": {"_read_index"},
     "drivers/datasets/data_format_detection.py": {"_format_of_file"},  # first bytes
 }
 """Files that programs write."""

@@ -142,6 +142,8 @@ def _upload(cutter: ShardCutter, upload: ShardUpload) -> DatasetIndex:
         raise
     for text in cutter.notes[:NAMES_SHOWN_MAX]:
         note(clean(f"atoll: {text}"))
+    if len(cutter.notes) > NAMES_SHOWN_MAX:
+        note(f"atoll: and {len(cutter.notes) - NAMES_SHOWN_MAX:,} more like these")
     return index
 
 

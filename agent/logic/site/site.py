@@ -435,7 +435,7 @@ class Site:
             case ShardsClaimed():
                 self.dataset_blobs.claim(event)
             case ShardsPlanned():
-                self.dataset_blobs.carry_out(event)
+                self.dataset_blobs.carry_out(event, now)
             case CollectRequested(token, spared):
                 self._outbox.append(Resolved(token, self.blob_retention.collect(spared, now)))
             case BlobLoaded(digest, data):

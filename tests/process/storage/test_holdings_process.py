@@ -69,7 +69,7 @@ rounds = 1
 sites_min = 2
 repeat = { labels_new = 20, hours_min = 0 }
 """
-OMITTED = {"only_copies", "events", "snapshots", "awaited_feedback", "history"}
+OMITTED = {"only_copies", "only_dataset_copies", "events", "snapshots", "awaited_feedback", "history"}
 """What every backup leaves out."""
 LINES = {"entrance": [[0.0, 0.5], [1.0, 0.5]]}
 
@@ -193,9 +193,11 @@ class Fleet:
         return said_by(self.hub, "model", "push", file, "--name", "light", *options, code=code)
 
     def push_draft(self):
-        """No other site keeps a copy of a version that is not in use."""
+        """No other site keeps a copy of a version that is not in use, or of this dataset."""
         (file := self.folder / "draft.py").write_text(MODEL % "tired")
         said_by(self.shop, "model", "push", file, "--name", "draft", "--no-deploy", *self.admin)
+        (file := self.folder / "notes.txt").write_text("one\ntwo\n")
+        said_by(self.shop, "dataset", "push", file, "--sample", "line", "--copies", "1", *self.admin)
 
     def push_oracle(self):
         said_by(
@@ -233,6 +235,12 @@ class Fleet:
 
     def has_only_copies(self):
         return any("model draft:1" in row["names"] for row in self.shop.get("/1/blobs")["blobs"])
+
+    def has_dataset_copies(self):
+        return self.shop.json("dataset", "show", "notes")["holders"] == ["shop-1"]
+
+    def has_only_dataset_copies(self):
+        return self.wait(lambda: self.other.json("dataset", "show", "notes"), "a copy is complete")
 
     def has_guests(self):
         return self.wait(lambda: self.hub.name in self.other.alive(), "a shop reaches the hub")

@@ -7,16 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from daemon_cluster import (
-    Daemon,
-    has_finished,
-    make_founder,
-    make_member,
-    running,
-    scratch,
-    start_together,
-    wait_for,
-)
+from daemon_cluster import Daemon, has_finished, make_founder, make_member, running, scratch, start_together, wait_for
 from laptop import invited, takes_logins
 from released_sites import released_program
 from safetensors.numpy import load_file
@@ -191,7 +182,9 @@ def test_a_publisher_pushes_her_own_names_from_a_laptop(sites, tmp_path):
     assert sorted(copy["site"] for copy in shown["copies"] if copy["state"] == "complete") == ["hub", "north", "west"]
     assert shown["columns"] == [{"name": "text", "kind": "text"}]
     for name in ("dana-chat", "dana-other"):
-        assert "may not lift a residency" in laptop.refusal("dataset", "push", file, "--name", name, "--residency", "any")
+        assert "may not lift a residency" in laptop.refusal(
+            "dataset", "push", file, "--name", name, "--residency", "any"
+        )
     laptop.cli("dataset", "remove", "dana-chat")
     assert "change dataset dana-chat" in json.dumps(sites["hub"].json("audit", "report")["commands"])
     assert "refused" not in sites["old"].log()
@@ -237,7 +230,7 @@ def test_a_job_keeps_its_version_and_outlasts_the_site_of_the_push(sites, tokens
     wait_for(watch, 180, "the job ends", [north, west])
     assert max(sizes) <= CACHE_BYTES < sum(cached.values()) < ROWS * SEQUENCE * 2
     north.cli("job", "result", job, "--out", str(north.folder / "result"))
-    (counts,) = load_file(next((north.folder / "result").glob("*.safetensors"))).values()
+    (counts,) = load_file(north.folder / "result/final.safetensors").values()
     assert counts[:ROWS].min() > 0
     assert not counts[ROWS:].any()
     assert not sites["far"].get("/1/blobs")["blobs"]

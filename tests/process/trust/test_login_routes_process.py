@@ -46,7 +46,7 @@ OPEN = {
         GET /1/models, GET /1/route/explain, GET /1/rollouts, GET /1/downloads, GET /1/gpus, GET /1/placement,
         GET /1/model-files, GET /1/applications,
         GET /1/placement/copies, GET /1/usage, GET /1/limits, GET /1/upgrade, GET /1/audit/flows, GET /1/privacy,
-        GET /1/backups/fleet,
+        GET /1/backups/fleet, GET /1/datasets, GET /1/datasets/{name}, GET /1/datasets/{name}/copies,
         GET /1/jobs, GET /1/jobs/{job}, GET /1/jobs/{job}/watch, GET /1/reviews, GET /1/reviews/{digest},
         GET /1/streams, GET /1/own-streams, GET /1/counting-sites, GET /1/streams/fleet, GET /1/streams/totals,
         GET /1/streams/latest, GET /1/learning, GET /1/own-learning, POST /1/sites/{name}/{question},
@@ -63,7 +63,7 @@ OPEN = {
     ("publisher", "admin"): """
         GET /1/publishing, POST /1/publishing/plan, GET /1/publishing/reason, POST /1/publishing/check,
         GET /1/publishing/served, GET /1/placement/hosts, GET /1/rollouts/accuracy, GET /1/rollouts/baseline,
-        GET /1/stream-model
+        GET /1/stream-model, POST /1/dataset-holders, POST /1/dataset-uploads
     """,
     ("admin",): """
         GET /1/peers, GET /1/doctor, GET /1/trust, GET /1/trust/entries, POST /1/trust/entries, GET /1/people,

@@ -83,6 +83,14 @@ class ColumnChecks:
         if missing := [name for name in self._wanted if name not in self.kinds]:
             raise UsageError(f"{file} has no column {missing[0]!r}", mend="check the spelling in --columns")
 
+    def describe_gaps(self) -> list[str]:
+        """Return a sentence for each column that lacks values, as a job would silently get empty ones."""
+        return [
+            f"{name!r} has no value in {self._rows - self._filled[name]:,} of the {self._rows:,} rows"
+            for name in self.kinds
+            if self._filled[name] < self._rows
+        ]
+
     def list_columns(self) -> tuple[DatasetColumn, ...]:
         """Return the columns. Integers and booleans with gaps are numbers, because only those can be missing."""
         columns = []

@@ -144,6 +144,7 @@ class JsonLinesFormat(_LineFormat):
 
     def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:
         """See ``SampleFormat``."""
+        self.notes.extend(self._columns.describe_gaps())
         return DatasetIndex("jsonl", shards, self._columns.list_columns())
 
 

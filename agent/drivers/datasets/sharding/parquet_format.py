@@ -80,6 +80,7 @@ class ParquetFormat(SampleFormat[Any]):
 
     def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:
         """See ``SampleFormat``."""
+        self.notes.extend(self._columns.describe_gaps())
         return DatasetIndex("parquet", shards, self._columns.list_columns())
 
 

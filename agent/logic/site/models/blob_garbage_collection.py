@@ -1,7 +1,7 @@
 """Decides with ``agent.logic.distribution.retention`` which blobs this site keeps, and removes the others."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
 from typing import assert_never
 
@@ -55,6 +55,7 @@ class BlobRetention:
         self._retention, self._parts, self._emit = retention, parts, emit
         self._withdrawn_label: tuple[str, ...] | None = None
         self._removed: list[Digest] = []
+        self._released: set[Digest] = set()
 
     # --- events ----------------------------------------------------------------------------------
     def make_room(self, now: float) -> None:
@@ -64,7 +65,7 @@ class BlobRetention:
     def collect(self, spared: frozenset[Digest], now: float) -> tuple[str, ...]:
         """Remove all blobs that nothing refers to, and unneeded partial ones; returns their digests in hex."""
         self._removed = []
-        self._step(Collect(spared), now)
+        self._step(Collect(spared - self._released), now)
         return tuple(digest.hex() for digest in self._removed)
 
     def requested(self, digests: tuple[Digest, ...], now: float) -> None:
@@ -76,7 +77,12 @@ class BlobRetention:
     def stored(self, digest: Digest, now: float) -> None:
         """The blob is complete. One that is stored again stays as long as a new one, for its document may follow."""
         self._parts.discard(digest)
+        self._released.discard(digest)
         self._step(BlobRequested(digest), now)
+
+    def shards_released(self, digests: Iterable[Digest]) -> None:
+        """No dataset has these blobs any more. Like the files of a retired model, they go as soon as room is needed."""
+        self._released = self._site_blobs.held.intersection((*self._released, *digests))
 
     def fetch_failed(self, digest: Digest) -> None:
         """A fetch failed and may have left a partial blob."""
@@ -210,7 +216,7 @@ class BlobRetention:
         for digest in sorted(digest for digest in here | self._parts if not self._is_shard(digest)):
             uses = [use for _, use in names.get(digest, ())]
             use = max(uses, default=BlobUse.UNNAMED)
-            is_retired = bool(uses) and use is BlobUse.UNNAMED
+            is_retired = (bool(uses) or digest in self._released) and use is BlobUse.UNNAMED
             found[digest] = Blob(use, digest in here, is_retired, is_for_own_work and digest in spares.digests)
         return found
 

@@ -33,6 +33,7 @@ class DatasetBlobs:
             foreign: Container[Digest] = self._retention.references_of_models_and_jobs()
         except Malformed:
             foreign = site_blobs.labels.keys() - before.keys()
+        self._retention.shards_released((site_blobs.dataset_claims or {}).keys() - event.claims.keys())
         site_blobs.dataset_claims = event.claims
         self._labels = {
             digest: claim.residency

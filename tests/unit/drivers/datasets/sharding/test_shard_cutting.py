@@ -212,7 +212,10 @@ ROWS = chats(range(50))
         ("train.json", json.dumps(ROWS, indent=2)),
         ("train.ndjson", "\ufeff" + jsonl(ROWS).replace("\n", "\r\n\r\n")),
         ("train.json.gz", gzip.compress(jsonl(ROWS[:9]).encode()) + gzip.compress(jsonl(ROWS[9:]).encode())),
-        ("train.jsonl.zst", zstandard.compress(jsonl(ROWS[:9]).encode()) + zstandard.compress(jsonl(ROWS[9:]).encode())),
+        (
+            "train.jsonl.zst",
+            zstandard.compress(jsonl(ROWS[:9]).encode()) + zstandard.compress(jsonl(ROWS[9:]).encode()),
+        ),
     ],
     ids=lambda value: value if len(value) < 20 else "",
 )
@@ -226,6 +229,8 @@ def test_a_column_has_one_type_in_all_shards(data):
     assert [column.kind for column in index.columns] == ["number", "number", "boolean", "text"]
     assert math.isnan(train[1].pop("gap"))
     assert train == [rows[0], rows[1] | {"note": ""}]
+    (cutter := ShardCutter(data, ShardingOptions())).cut(lambda *_: None)
+    assert cutter.notes == [f"{name!r} has no value in 2 of the 4 rows" for name in ("gap", "note")]
 
 
 def test_parquet_files_may_differ_in_how_they_store_a_column(data):
