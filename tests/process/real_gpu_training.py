@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import pytest_asyncio
 import torch
-from sharded_jobs import EVALUATING_WITH_RUN, WITH_RUN, Site, check_against_plain_pytorch
+from sharded_jobs import EVALUATING_WITH_RUN, TELLING, WITH_RUN, Site, check_against_plain_pytorch
 
 from agent.logic.training.code_report_filter import NO_NCCL
 from agent.logic.training.trainer_messages import AttemptFailed
@@ -14,15 +14,6 @@ from agent.logic.training.trainer_messages import AttemptFailed
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(1200)]
 two_gpus = pytest.mark.skipif(torch.cuda.device_count() < 2, reason="it needs two GPUs")
 
-TELLING = """
-untold = train
-
-def train(model, data, run):
-    untold(model, data, run)
-    backends = distributed.get_backend_config() if run.processes > 1 else ""
-    is_compiled = torch._dynamo.utils.counters["stats"]["unique_graphs"] > 0
-    print(f"on {next(model.parameters()).device}, NCCL {'nccl' in backends}, compiled {is_compiled}")
-"""
 DEFAULT_LOOP = """
 def Model():
     return nn.Sequential(nn.Linear(1, 4), nn.BatchNorm1d(4), nn.Linear(4, 2))

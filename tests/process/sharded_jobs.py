@@ -74,6 +74,15 @@ EVALUATING_WITH_RUN = """
 def evaluate(model, data, run):
     return {"loss": loss_of(run.parallelize(model, shard=SHARD, compile=True), TOKENS).item()}
 """
+TELLING = """
+untold = train
+
+def train(model, data, run):
+    untold(model, data, run)
+    backends = distributed.get_backend_config() if run.processes > 1 else ""
+    is_compiled = torch._dynamo.utils.counters["stats"]["unique_graphs"] > 0
+    print(f"on {next(model.parameters()).device}, NCCL {'nccl' in backends}, compiled {is_compiled}")
+"""
 SHARE = ("embedding.*", "head.*", "*.down.*", "*.up.weight", "blocks.2.*")
 """The biases of ``up`` are trained, but stay at the site."""
 SHRINK = 0.9

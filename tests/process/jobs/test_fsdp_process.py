@@ -1,10 +1,12 @@
 """Models that are sharded among a site's processes (FSDP2 over gloo) train as in one plain PyTorch process."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 import pytest_asyncio
 from daemon_cluster import has_finished, that_met, wait_for
-from sharded_jobs import EVALUATING_WITH_RUN, WITH_RUN, Site, check_against_plain_pytorch
+from sharded_jobs import EVALUATING_WITH_RUN, TELLING, WITH_RUN, Site, check_against_plain_pytorch
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -126,6 +128,21 @@ async def test_lora_on_a_frozen_model_of_transformers_trains_in_mixed_precision(
     assert sharded.losses == pytest.approx(alone.losses, abs=0.01)
 
 
+@pytest.mark.prove
+@pytest.mark.timeout(900)
+@pytest.mark.asyncio(loop_scope="module")
+async def test_a_sharded_model_is_compiled_where_the_site_allows_it(site):
+    source = f"SHARD, NORM_MAX = True, 0.5{WITH_RUN}{EVALUATING_WITH_RUN}{TELLING}"
+    site.trainers.limit(None, replace(site.limits, may_use_nccl=True, may_compile=True))
+    try:
+        trained = await site.train(source, 2)
+    finally:
+        site.trainers.limit(None, site.limits)
+    check_against_plain_pytorch(trained, keeps_optimizer=True, norm_max=0.5)
+    assert "on cpu, NCCL False, compiled True" in trained.log
+
+
+@pytest.mark.prove
 def test_sites_with_different_numbers_of_processes_train_and_publish_one_model():
     processes = {"berlin": 2, "bonn": 1}
 
