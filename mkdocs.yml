@@ -130,6 +130,7 @@ nav:
           - train/quality.md
           - train/standing-jobs.md
           - train/large-jobs.md
+          - train/several-gpus.md
           - train/language-models.md
           - train/fine-tuning.md
           - train/trees.md
