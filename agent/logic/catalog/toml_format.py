@@ -93,6 +93,7 @@ _JOB_KEYS_ADDED = (
     "round_steps",
     "round_seconds",
     "passes",
+    "takes_run",
     "extension",
     "ties_once",
 )

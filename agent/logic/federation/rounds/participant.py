@@ -286,6 +286,8 @@ class Participant:
             self._round_seen_at = now
         if self.is_paused or value.is_between_rounds:  # no site trains yet, so this one will not be late
             self._round_seen_at = NEVER
+        if self.is_paused:
+            self.leases.round_began_at = NEVER
         self._value = value
 
     def _idle_because(self, value: JobValue) -> str:

@@ -11,6 +11,7 @@ from agent.logic.federation.state.job_register_transitions import Contribution, 
 from agent.logic.federation.state.region import regional
 from agent.wire.catalog_documents import Region
 from agent.wire.mesh_calls import Done, Offer, OfferReply, Withdraw
+from agent.wire.training_work import Work
 from tests.unit.logic.federation.federated_site import (
     ANNA,
     BERT,
@@ -165,6 +166,12 @@ def test_only_who_speaks_for_the_region_offers_and_only_what_is_here() -> None:
     assert (offer.after, offer.until, offer.samples) == (0, 1, 70)
     assert bench.speak(done) == [], "it was taken"
     assert bench.speak(region_value(0, 0, 0)) == [], "nothing was made yet"
+
+
+def test_a_region_offers_the_work_of_its_last_round() -> None:
+    bench, work = Bench(), Work(9000, "tokens", 30, 11.0)
+    bench.delegate.follow(whole_value(0), 0.0)
+    assert [offer.work for offer in bench.speak(region_value(1, 0, 0, work=work))] == [work]
 
 
 def test_a_region_that_was_away_offers_all_it_has_made_as_one() -> None:
