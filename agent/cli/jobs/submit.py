@@ -191,7 +191,8 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
         code = load_part(PrivacySteps)().add_statistics_of_sites(code, spec, file, caller)
     code, base = temporary.enter_context(prepared_base(spec, file, code, will_train=False))
     if code and dataset is not None and dataset.columns is not None and (recipe := find_code_recipe(spec)):
-        recipe.check_dataset(spec, code, {column.name: column.kind for column in dataset.columns}, dataset.sequence)
+        columns = {column.name: column.kind for column in dataset.columns}
+        recipe.check_dataset(spec, code, columns, dataset.sequence or 0)
     base_path = None if base is None else base.path
     has_kind = "publish_as" in raw
     if code and (base or spec.publish) and (kind := check_without_data(spec, code, base_path, has_kind=has_kind)):
