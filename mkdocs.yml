@@ -224,6 +224,7 @@ nav:
           - design/streams.md
           - design/trained-models.md
           - design/training.md
+          - design/splitting-data.md
           - design/learning.md
           - design/datasets.md
           - design/secure-sums.md
