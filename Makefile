@@ -136,6 +136,7 @@ gpu: ## serving and training on this machine's NVIDIA GPU
 	@packaging/setup.sh --extras=gpu,train,language,test
 	$(BIN)/atoll doctor --gpu
 	$(BIN)/python -m pytest -q tests/real_gpu.py
+	$(BIN)/python -m pytest -q tests/process/real_gpu_training.py
 
 clean: ## remove caches and the virtual environment; the data in .cache stays
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist

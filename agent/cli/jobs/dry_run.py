@@ -21,7 +21,7 @@ from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes
 from agent.cli.jobs.dry_run_dataset import DryRunDataset
-from agent.cli.jobs.dry_run_simulation import DryRunRound, JobDryRun, SiteFailed
+from agent.cli.jobs.dry_run_simulation import TRIAL_LIMITS, DryRunRound, JobDryRun, SiteFailed
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, NO_ROOM_TO_MERGE, has_only_adapter, unpack_folder
 from agent.cli.jobs.metrics_formatting import listed, note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
@@ -182,9 +182,9 @@ async def _try(
 ) -> int:
     results = _Results(replaced, bundle is not None and bundle.is_detector)
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
-        trial = JobDryRun(
-            job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start, 0 if args.gpu else -1, shared
-        )
+        gpu = 0 if args.gpu else -1
+        limits = replace(TRIAL_LIMITS, may_use_nccl=args.allow_nccl, may_compile=args.allow_compile)
+        trial = JobDryRun(job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start, gpu, shared, limits)
         try:
             await _train(trial, results, job, getattr(args, "on_round", lambda *_: None), as_json=args.json)
             _show_printed(trial, 0)

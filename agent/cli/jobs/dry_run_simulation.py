@@ -18,6 +18,7 @@ from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
 from agent.drivers.hardware.detect import read_psutil
 from agent.drivers.hardware.sysfs_facts import read_facts
 from agent.drivers.training.aggregation_process import Aggregated, WeightedUpdate
+from agent.drivers.training.code_resource_monitor import CodeLimits
 from agent.drivers.training.model_limits import DERIVED_LIMITS
 from agent.drivers.training.processes import Exported, Trainers
 from agent.drivers.training.trainer_client import JobFiles
@@ -58,6 +59,10 @@ class DryRunRound:
     """The work of all rounds so far."""
 
 
+TRIAL_LIMITS = replace(DERIVED_LIMITS, processes=PROCESSES_MAX)
+"""A trial has as many processes as the job asks for."""
+
+
 class SiteFailed(Exception):
     """The job failed at a simulated site."""
 
@@ -82,11 +87,13 @@ class JobDryRun:
         start: Path | None = None,
         gpu: int = -1,
         shared: DryRunDataset | None = None,
+        limits: CodeLimits = TRIAL_LIMITS,
     ) -> None:
         """``code``: None if the job names a recipe. ``base``: the fixed part of the model. ``folder``: for all files.
 
         ``wheels``: the packages that the code brings. ``start``: the first parameters; None: random ones.
         ``gpu``: as ``training.gpu``, for all sites. ``shared``: the data, if the job names a shared dataset.
+        ``limits``: of the job's own code.
         """
         self._jobs = [replace(job, id=JobId(f"site-{number + 1}")) for number in range(sites)]
         sample = replace(sample, holds_out_persons=bool(job.privacy.group_column))
@@ -97,11 +104,7 @@ class JobDryRun:
             (folder / "code").write_bytes(code.packed())
         cores = usable_cores(Facts.of([*read_facts(Path("/")), *read_psutil()]))
         self._trainers = Trainers(
-            jobs_dir=folder / "jobs",
-            threads=max(1, cores // sites),
-            code_limits=replace(DERIVED_LIMITS, processes=PROCESSES_MAX),
-            is_trial=True,
-            gpu=gpu,
+            jobs_dir=folder / "jobs", threads=max(1, cores // sites), code_limits=limits, is_trial=True, gpu=gpu
         )
         self._trainers.shard_folders.source = shared
         self.index = None if shared is None else shared.contents
