@@ -69,7 +69,8 @@ class Story:
 
     def finish(self):
         job = self.follow("ends", lambda job: job["state"] == "finished")
-        self.fleet.site(LATE_SITE).atoll("job", "result", self.job_id, "--out", self.folder / "result")
+        say(f"{LATE_SITE}$ atoll job result {self.job_id} --out result")
+        self.fleet.site(LATE_SITE).atoll("job", "result", self.job_id, "--out", self.folder / "result", quiet=True)
         say("samples: " + ", ".join(f"{name} {count:,}" for name, count in samples_by_site(job).items()))
         return job
 
@@ -160,7 +161,7 @@ def keep_logs(fleet, job, target):
     shutil.copytree(fleet.folder / "job/corpus", target / "corpus")
     (target / "job.json").write_text(json.dumps(job, indent=2))
     for name, site in fleet.sites.items():
-        shutil.copyfile(site.state / "jobs" / job["id"] / "work.log", target / f"{name}.log")
+        (target / f"{name}.log").write_text(site.json("job", "logs", job["id"])["log"])
 
 
 def main():
@@ -179,10 +180,10 @@ def main():
             finished = story.finish()
         if (counted := samples_by_site(finished).total()) != samples:
             raise Failed(f"the job has trained on {counted} samples instead of {samples}")
-        for site in fleet.sites.values():
-            site.stop()
         if args.logs:
             keep_logs(fleet, finished, args.logs)
+        for site in fleet.sites.values():
+            site.stop()
         difference = compare(folder, job, len(finished["rounds_done"]))
         if abs(difference) > DIFFERENCE_MAX and not args.short:
             raise Failed(f"Atoll's loss is not within {DIFFERENCE_MAX:.0%} of plain DiLoCo's")
