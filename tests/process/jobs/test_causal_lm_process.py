@@ -39,7 +39,7 @@ def sites(folder) -> Iterator[list[Daemon]]:
 
     def bind(site: Daemon) -> None:
         (file := site.folder / "chats.jsonl").write_text("".join(lines[site.name == "rome" : 40 : 2]))
-        site.configure(f'[datasets.chats]\npath = "{file}"\ncode = "signers"\n')
+        site.configure(f'[datasets.chats]\npath = "{file}"\ncode = "signers"\n[training.shared]\ncode = "signers"\n')
         site.script = SCRIPT
 
     with that_met({"berlin": "DE", "rome": "IT"}, bind) as met:
