@@ -252,7 +252,8 @@ class JobDryRun:
             lambda job, data: self._evaluators.evaluate(_evaluating(job), data, parameters, self._code)
         )
         pooled = metrics_from(pooled_counts(CountsPool(), dict(enumerate(found))))
-        metrics = combine_metrics(((0, dict(reply.metrics), False) for reply in found), pooled).metrics
+        entries = ((0, dict(reply.metrics), False) for reply in found)
+        metrics = combine_metrics(entries, pooled, is_shared=self.index is not None).metrics
         self.means |= {name: None for name in measured(metrics) if name not in dict(pooled)}
         self._is_personal = any(reply.is_personal for reply in found)
         return metrics

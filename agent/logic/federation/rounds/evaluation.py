@@ -259,7 +259,8 @@ class EvaluationRequests:
             return self._summed
         replies = [reply for reply in self.replies.values() if reply.metrics or reply.key]
         pooled = metrics_from(pooled_counts(self._pool, self.replies))
-        found = combine_metrics(((0, dict(reply.metrics), False) for reply in replies), pooled).metrics
+        entries = ((0, dict(reply.metrics), False) for reply in replies)
+        found = combine_metrics(entries, pooled, is_shared=bool(self._job.shared_name)).metrics
         findings = Findings(bool(pooled), any(reply.is_personal for reply in replies))
         return (*found, ("sites", float(len(replies)))) if found else (), findings
 

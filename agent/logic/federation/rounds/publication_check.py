@@ -113,6 +113,8 @@ def check_start(job: Job, start: Measurement, result: Measurement, earlier: Metr
 
 
 def _compare_on_same_rows(job: Job, start: Measurement, result: Measurement, noise: float) -> ModelCheck:
+    if job.shared_name:  # all sites have the same
+        return compare(job, start.metrics, result.metrics, noise)
     common = sorted(start.by_site.keys() & result.by_site.keys())
     if common and start.by_site.keys() != result.by_site.keys():
         return compare(job, _average(start, common), _average(result, common), noise)

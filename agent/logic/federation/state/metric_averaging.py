@@ -52,9 +52,8 @@ def measured(metrics: Metrics) -> dict[str, float]:
 
 def metrics_of_round(content: Contributions) -> RoundMetrics:
     """Combine the metrics of the updates that a round counted."""
-    return combine_metrics(
-        ((entry.samples, dict(entry.metrics), bool(entry.round)) for entry in content.entries), content.pooled
-    )
+    entries = ((entry.samples, dict(entry.metrics), bool(entry.round)) for entry in content.entries)
+    return combine_metrics(entries, content.pooled, is_shared=any(entry.spans for entry in content.entries))
 
 
 def pooled_counts(pool: CountsPool, reports: Mapping[Any, Offer | NoticeReply | EvaluateReply]) -> MetricCounts | None:
@@ -62,7 +61,9 @@ def pooled_counts(pool: CountsPool, reports: Mapping[Any, Offer | NoticeReply | 
     return pool.total({site: report.counts for site, report in reports.items() if measured(report.metrics)})
 
 
-def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]], pooled: Metrics = ()) -> RoundMetrics:
+def combine_metrics(
+    entries: Iterable[tuple[int, Mapping[str, float], bool]], pooled: Metrics = (), *, is_shared: bool = False
+) -> RoundMetrics:
     """Combine the metrics of a round's updates, each weighted by the samples that its site holds out.
 
     A region counts with all of its hold-outs, also for a metric that some of its sites lack.
@@ -72,6 +73,7 @@ def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]], po
             metrics of a late one are those of older parameters.
         pooled: the built-in metrics, which replace the means of the same names. After a secure sum they are all
             metrics, with ``holdout``, and the entries have none.
+        is_shared: all sites hold out the same samples, so that more sites are no further evidence.
     """
     sums: dict[str, _Sum] = defaultdict(_Sum)
     chance = _Sum()
@@ -89,7 +91,8 @@ def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]], po
         known = [(n, m) for n, m in metrics.items() if n not in NOT_MEASURED and isfinite(m)]
         for name, number in known:
             sums[name].add(number, weight)
-        holdout += weight if known else 0.0
+        if known:
+            holdout = max(holdout, weight) if is_shared else holdout + weight
         if isfinite(metrics.get("accuracy", nan)):
             chance.add(metrics.get("chance", nan), weight)  # NaN: older versions do not report it
     # Sites may report different names; keep those that most sites report.

@@ -16,6 +16,11 @@ def test_every_metric_is_weighted_by_the_samples_held_out() -> None:
     assert found == {"auc": 0.8, "mae": 3.0, "holdout": 40}
 
 
+def test_samples_that_all_sites_hold_out_count_once() -> None:
+    entries = [(10, {"loss": 2.0, "holdout": 30}, False)] * 3
+    assert dict(combine_metrics(entries, is_shared=True).metrics) == {"loss": 2.0, "holdout": 30}
+
+
 def test_a_metric_is_the_mean_of_the_sites_that_have_it() -> None:
     found = combined({"auc": 0.9, "f1": 0.5, "holdout": 30}, {"f1": 0.1, "holdout": 10})
     assert found == {"auc": 0.9, "f1": pytest.approx(0.4), "holdout": 40}
