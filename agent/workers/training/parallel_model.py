@@ -138,7 +138,7 @@ def _compile(modules: list[nn.Module]) -> None:
         sys.stderr.write(f"note: the model runs uncompiled, because this site lacks {', '.join(missing)}\n")
     else:
         for module in modules:
-            module.compile()  # type: ignore[no-untyped-call]
+            module.compile()
 
 
 def _shard(model: nn.Module, blocks: list[nn.Module], device: torch.device) -> None:

@@ -20,6 +20,7 @@ from typing import Any
 import torch
 from torch import distributed, nn
 from torch.distributed import device_mesh
+from torch.distributed.rendezvous import rendezvous
 
 from agent.logic.training.trainer_messages import AttemptFailed, Rank
 from agent.workers.sandbox import mount_namespace, nccl
@@ -78,8 +79,8 @@ def start_group(*, may_use_nccl: bool = True) -> None:
     if not (may_use_nccl and PERMISSIONS.has_nccl):
         distributed.init_process_group("gloo")
         return
-    store, rank, processes = next(distributed.rendezvous("env://"))
-    store = distributed.PrefixStore("atoll", store)
+    store, rank, processes = next(rendezvous("env://"))
+    store = distributed.PrefixStore("atoll", store)  # type: ignore[attr-defined]
     has_gpu = torch.cuda.is_available() and distributed.is_nccl_available()
     store.set(f"gpu {rank}", str(torch.cuda.get_device_properties(None).uuid) if has_gpu else "none")
     gpus = {store.get(f"gpu {number}") for number in range(processes)} - {b"none"}
