@@ -51,7 +51,7 @@ MACHINES = {
     "drivers/processes/hang_detection.py": {"Progress._is_traced", "stat_fields"},
     "drivers/training/code_resource_monitor.py": {"_fields", "_queued_bytes"},
     "workers/sandbox/host_network.py": {"interface", "close_unconnected_sockets"},
-    "workers/sandbox/job_network_namespace.py": {"enter_network"},
+    "workers/sandbox/job_network_namespace.py": {"enter_network", "make_network"},
     "workers/sandbox/mount_namespace.py": {"_open_folders"},
     "features/language/workers/idle_cores.py": {"runnable_threads"},
     "drivers/hardware/sysfs_facts.py": {"text_of"},

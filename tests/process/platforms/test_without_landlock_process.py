@@ -82,6 +82,7 @@ def test_without_landlock_code_runs_and_cannot_read_the_keys(package: Path) -> N
             install(system, package)
             assert {*allowed_namespaces(system).split()} == {"mnt", "user"}
             found_cluster(system)
+            check_that_mount_namespaces_confine(system)
             look = LOOK.replace("PATH", repr(f"{KEYS}/site.key"))
             system.run("runuser", "-u", "atoll", "test", "--", "-r", f"{KEYS}/site.key")
             serve(system, look + MODEL)
@@ -91,16 +92,30 @@ def test_without_landlock_code_runs_and_cannot_read_the_keys(package: Path) -> N
         thread.submit(on_a_kernel_without_landlock).result()
 
 
-def found_cluster(system: System) -> None:
+def test_with_the_drop_in_for_nccl_the_unit_lets_trainers_hide_the_sites_files(package: Path) -> None:
+    options = [f"--bind-ro={sysconfig.get_path('purelib')}:{TRAINING}"]
+    with lan("pi") as machines, fresh_debian() as debian, booted(machines["pi"], debian, options=options) as system:
+        system.machine.add("10.99.0.1/24")
+        install(system, package)
+        found_cluster(system, "training-nccl.conf", f"{SETTINGS}nccl = true\n")
+        wait_for(lambda: ", seccomp" in system.attempt("atoll", "status").stdout, 60, "a worker is confined")
+        assert "with NCCL or gloo" in system.attempt("atoll", "doctor").stdout
+        train(system, LOOK.replace("PATH", repr(f"{KEYS}/site.key")) + CODE)
+
+
+def found_cluster(system: System, drop_in: str = "processes.conf", settings: str = SETTINGS) -> None:
     (system.root / "root/passphrase").write_text("a long enough passphrase")
     (system.root / "srv/ages.csv").write_text("age\n" + "".join(f"{n % 50}\n" for n in range(200)))
     system.run("chmod", "644", "/srv/ages.csv")
-    system.run("install", "-D", "-m", "644", "-t", f"/{DROP_INS}", "/usr/share/atoll/processes.conf")
+    system.run("install", "-D", "-m", "644", "-t", f"/{DROP_INS}", f"/usr/share/atoll/{drop_in}")
     system.run("systemctl", "daemon-reload")
     place = "--name pi --region north --tier edge --jurisdiction DE"
     system.run("atoll", "init", *place.split(), "--passphrase-file", "passphrase")
-    (system.root / "etc/atoll/atoll.toml").write_text(SETTINGS)
+    (system.root / "etc/atoll/atoll.toml").write_text(settings)
     assert not system.attempt("systemctl", "restart", "atoll").returncode, system.run("journalctl", "-u", "atoll")
+
+
+def check_that_mount_namespaces_confine(system: System) -> None:
     wait_for(lambda: "mount namespace, seccomp" in system.attempt("atoll", "status").stdout, 60, "a worker is confined")
     assert "not built into this kernel; mount namespaces confine" in system.attempt("atoll", "doctor").stdout
 
