@@ -161,6 +161,16 @@ def test_tied_weights_travel_once_and_bfloat16_keeps_small_steps(sites, tmp_path
     assert final["words.weight"][0].min() > 0.5
 
 
+def test_a_result_with_tied_weights_starts_another_job_and_keeps_its_residency_as_a_base(sites) -> None:
+    hub = sites[0]
+    first = run(hub, TIED, residency=["DE"])
+    final_of(hub, first, hub.folder / "result.safetensors")
+    done = hub.cli("job", "submit", job_file(hub, TIED, base="result.safetensors", share=["drift"]), ok=False)
+    assert f"the result of {first['id']} may be in DE only" in done.stderr
+    second = run(hub, TIED, residency=["DE"], start=first["id"])
+    assert final_of(hub, second, hub.folder / "result.safetensors")["drift"].tolist() == [1 + 2 * 2**-7] * 2
+
+
 def test_a_site_that_is_too_small_stays_out_and_says_why(sites) -> None:
     hub = sites[0]
     job_id = hub.json("job", "submit", job_file(hub, TIED, sites_min=2, rounds=10_000))["id"]
