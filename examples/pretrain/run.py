@@ -3,6 +3,7 @@
 import argparse
 import json
 import multiprocessing
+import re
 import shutil
 import sys
 import threading
@@ -32,7 +33,7 @@ except ModuleNotFoundError as error:
 FIRST_SITES, SLOW_SITE, LATE_SITE = ("oslo", "rome", "graz"), "graz", "lyon"
 JOINS_AFTER_SHARE, KILLED_AFTER_SHARE = 0.05, 0.4  # of the job's samples
 DIFFERENCE_MAX = 0.02
-SHORT_ROWS = 2400
+SHORT_ROWS, SHORT_ROUND_STEPS = 1200, 4
 HALT_S, HALTS_BETWEEN_SEARCHES = 0.05, 20
 
 
@@ -129,13 +130,17 @@ def slowed_down(site):
         thread.join()
 
 
-def prepare(folder, rows_max):
+def prepare(folder, *, is_short):
     """Write the job's files, and return its keys and the number of samples in all its epochs."""
     step("Python's own documentation becomes a tokenizer and rows of tokens")
     shutil.copytree(HERE / "model", folder / "model")
-    job = tomllib.loads(shutil.copyfile(HERE / "job.toml", folder / "job.toml").read_text())
+    text = (HERE / "job.toml").read_text()
+    if is_short:
+        text = re.sub(r"round_steps = \d+", f"round_steps = {SHORT_ROUND_STEPS}", text)
+    (folder / "job.toml").write_text(text)
+    job = tomllib.loads(text)
     config = AutoConfig.from_pretrained(folder / "model")
-    corpus.write(folder / "corpus", folder / "model", config, rows_max)
+    corpus.write(folder / "corpus", folder / "model", config, SHORT_ROWS if is_short else None)
     torch.manual_seed(job["seed"])
     model = AutoModelForCausalLM.from_config(config)
     save_file(model.state_dict(), folder / job["start"])
@@ -171,7 +176,7 @@ def main():
     args = parser.parse_args()
     with Fleet() as fleet:
         folder = fleet.folder / "job"
-        job, samples = prepare(folder, SHORT_ROWS if args.short else None)
+        job, samples = prepare(folder, is_short=args.short)
         story = Story(fleet, folder, samples)
         with slowed_down(fleet.site(SLOW_SITE)):
             story.submit()
