@@ -121,6 +121,7 @@ nav:
           - train/your-code.md
           - train/frameworks.md
           - train/datasets.md
+          - train/shared-datasets.md
           - train/statistics.md
           - train/predict.md
           - train/running-jobs.md

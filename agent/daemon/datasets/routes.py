@@ -21,6 +21,7 @@ from agent.foundation.valid_name_patterns import NAME
 from agent.wire.answers.datasets import (
     ChosenHolders,
     DatasetColumnRow,
+    DatasetColumns,
     DatasetCopies,
     DatasetDetails,
     DatasetList,
@@ -84,7 +85,7 @@ class AdminDatasets:
             with suppress(AtollError, TimeoutError):
                 index = await asyncio.wait_for(self._cache.index(version.index), INDEX_WAIT_S)
                 columns = [DatasetColumnRow(name=column.name, kind=column.kind) for column in index.columns]
-        return answer(DatasetDetails.read({**self._describe(version), "columns": columns}))
+        return answer(DatasetDetails.merge(self._describe(version), DatasetColumns(columns=columns)))
 
     async def _show_copies(self, request: web.Request) -> web.Response:
         return answer(DatasetCopies(copies=await self._copies.list_copies(self._find(request))))

@@ -38,11 +38,15 @@ class DatasetColumnRow(JsonObject):
     kind: str
 
 
-class DatasetDetails(DatasetRow):
-    """``GET /1/datasets/NAME``."""
+class DatasetColumns(JsonObject):
+    """What only the index tells."""
 
     columns: list[DatasetColumnRow] | None
     """None if this site is outside the residency, or cannot get the index."""
+
+
+class DatasetDetails(DatasetRow, DatasetColumns):
+    """``GET /1/datasets/NAME``."""
 
 
 class HeldShards(JsonObject):

@@ -125,7 +125,7 @@ def _measure(path: Path) -> int:
 
 
 def _list_folder(folder: Path, excluded: Sequence[str]) -> list[SourceFile]:
-    files, matched = [], set[str]()
+    files, matched = list[SourceFile](), set[str]()
 
     def is_excluded(path: Path) -> bool:
         spellings = path.name, path.relative_to(folder).as_posix()

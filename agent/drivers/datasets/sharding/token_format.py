@@ -175,7 +175,7 @@ def _has_small_halves(data: bytes) -> bool:
     head = data[: 4 * _HALVES_SEEN_MIN]
     if len(head) < 4 * _HALVES_SEEN_MIN:
         return False
-    halves = struct.unpack(f"<{2 * _HALVES_SEEN_MIN}H", head)
+    halves: tuple[int, ...] = struct.unpack(f"<{2 * _HALVES_SEEN_MIN}H", head)
     return max(halves[1::2]) <= _HIGH_HALF_MAX < max(halves[::2])
 
 
