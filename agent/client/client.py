@@ -11,7 +11,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 from urllib.parse import quote
 
-from agent.cli.jobs.status import read_job
+from agent.cli.jobs.status import read_last_rounds
 from agent.cli.models.catalog_changes import ApplyOptions, CatalogChanges
 from agent.cli.shared.context_choice import chosen_context
 from agent.client import frames
@@ -338,7 +338,7 @@ class Client:
         """Return a job that was submitted earlier; ``run("job list")`` has the ids."""
         commands = self._local()
         admin = commands.admin()
-        return Job(read_job(admin, job_id).id, admin, commands)
+        return Job(read_last_rounds(admin, job_id).id, admin, commands)
 
     def run(self, command: str, /, *arguments: object, check: bool = True, **options: object) -> Any:
         """Run any command, as in ``run("apply", "fleet.toml", yes=True)``, and return what it prints with ``--json``.

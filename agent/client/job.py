@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
 from agent.cli.jobs.metrics_formatting import listed, means_in, metrics_of, time_left
-from agent.cli.jobs.status import ENDED, RECONNECT_S, cautions, outcome, read_all_rounds
+from agent.cli.jobs.status import ENDED, RECONNECT_S, cautions, outcome, read_all_rounds, read_last_rounds
 from agent.cli.jobs.withheld_metrics import check_not_withheld
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.model_queries import list_rollouts
@@ -64,8 +64,11 @@ class Job:
         with closing(Progress(is_quiet=self._commands.is_quiet)) as progress:
             while True:
                 status, took_s = self._status_by(min(give_up_at, time.monotonic() + RECONNECT_S))
-                done = max(done, status.round + (status.trained or 0))
-                progress.show(done, status.rounds, _summary(status))
+                if status.epochs:
+                    progress.show(status.epochs_done or 0.0, status.epochs, _summary(status), "epoch")
+                else:
+                    done = max(done, status.round + (status.trained or 0))
+                    progress.show(done, status.rounds, _summary(status))
                 if _has_ended(status):
                     break
                 progress.explain(status.reason, time.monotonic())
@@ -151,7 +154,7 @@ class Job:
         while True:
             asked_at = time.monotonic()
             try:
-                return JobDetails.read(self.status()), time.monotonic() - asked_at
+                return read_last_rounds(self._admin, self.id), time.monotonic() - asked_at
             except (Unreachable, Busy):
                 if time.monotonic() >= give_up_at:
                     raise

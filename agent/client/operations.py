@@ -12,6 +12,7 @@ from agent.cli.command_for_client import PUSH
 from agent.cli.jobs.control import cancel_job, pause_job, resume_job
 from agent.cli.jobs.extend import extend_job
 from agent.cli.jobs.result import read_result_options, write_result
+from agent.cli.jobs.status import read_all_rounds
 from agent.cli.jobs.submit import SubmitOptions, submit_job
 from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
 from agent.cli.models.catalog_changes import DIFFERS, read_apply_options
@@ -55,7 +56,7 @@ OPERATIONS: Mapping[str, Operation] = {
     "cluster.tables:members": _succeeding(lambda args, caller: read_members(caller.client, args)),
     "cluster.tables:models": _succeeding(lambda _, caller: caller.client.get("/1/models")),
     "jobs.status:list_jobs": _succeeding(lambda _, caller: caller.client.get("/1/jobs", reasons="1")),
-    "jobs.status:show": _succeeding(lambda args, caller: caller.client.for_job(args.job).get(f"/1/jobs/{args.job}")),
+    "jobs.status:show": _succeeding(lambda args, caller: read_all_rounds(caller.client.for_job(args.job), args.job)),
     PUSH: _succeeding(push_for_client),
     "models.catalog_file_commands:apply": _succeeding(_apply),
     "models.catalog_file_commands:diff": _diff,

@@ -1,4 +1,4 @@
-"""Simulated jobs that are extended, also just as their last round is committed."""
+"""Simulated jobs that are extended, also just as their last round is committed, or while they are paused."""
 
 from dataclasses import replace
 from random import Random
@@ -7,8 +7,9 @@ import job_scenarios
 import pytest
 
 from agent.logic.federation.rounds import aggregator
-from agent.logic.federation.state.events import Extended
+from agent.logic.federation.state.events import Extended, Paused
 from agent.logic.federation.state.job_register_transitions import length_of
+from agent.simulation.job_checks import chain
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site import SharedData
 from agent.simulation.job_site_effects import SimulatedEffects
@@ -83,6 +84,26 @@ def test_either_the_extension_or_the_last_round_comes_first():
         assert report.violations == [], seed
         ends.add((end.round, end.extension.rounds))
     assert ends == {(3, 0), (6, 6)}
+
+
+@pytest.mark.parametrize("length", [{"round_steps": 4}, {"round_seconds": 1.0}])
+def test_a_paused_job_with_a_shared_dataset_counts_each_sample_once(length):
+    scenario = replace(CALM, rounds=500, seconds=60.0, shared=SharedData((300, 450, 280), passes=1, **length))
+    for seed in range(portion(8, 4)):
+        world = ExtendedWorld(Random(seed), scenario, JobsUnderTest())
+
+        def tell(is_paused, world=world):
+            for site in world.sites:
+                world.later(site, world.network.now + world.rng.uniform(0.0, 0.5), Paused(is_paused))
+
+        world.network.call_at(3.0, tell, True)
+        world.network.call_at(10.0, world.extend, 1.0)
+        world.network.call_at(50.0, tell, False)
+        report = world.run()
+        assert report.violations == [], seed
+        rounds = [content for _, (_, content) in sorted(chain(report.evidence)[0].items())]
+        assert rounds[-1].totals.passes == 2
+        assert max(content.took_ms for content in rounds) < 40_000
 
 
 def test_without_the_guard_a_last_round_overrules_a_confirmed_extension(monkeypatch):

@@ -56,13 +56,14 @@ def steps_of(answer: JobDetails) -> Iterator[Step]:
             yield row.round, row.committed_at or 0.0, found
 
 
-def log_to_mlflow(place: str, answer: JobDetails, job: Job | None) -> str:
+def log_to_mlflow(place: str, answer: JobDetails, job: Job | None, *, is_over: bool = True) -> str:
     """Add the job as a run of the experiment with the job's name, unless it is there; return the store's URI.
 
     Args:
         place: a SQLite file, or a tracking URI.
         answer: the job as ``atoll job show --json`` prints it.
         job: its document, for the run's parameters.
+        is_over: otherwise the run stays open, and the next call replaces it.
 
     Raises:
         UsageError: MLflow is not installed, or refuses.
@@ -75,7 +76,7 @@ def log_to_mlflow(place: str, answer: JobDetails, job: Job | None) -> str:
 
         for name in ("mlflow", "alembic"):
             logging.getLogger(name).setLevel(logging.WARNING)
-        _log_run(mlflow, uri, answer, job)
+        _log_run(mlflow, uri, answer, job, is_over=is_over)
     except ImportError as error:
         raise UsageError("MLflow is not installed", why=str(error), mend=install_advice("mlflow")) from None
     except Exception as error:  # noqa: BLE001 - each of MLflow's stores has errors of its own
@@ -88,7 +89,7 @@ def log_to_mlflow(place: str, answer: JobDetails, job: Job | None) -> str:
     return re.sub(r"://[^/@]*@", "://", uri)
 
 
-def _log_run(mlflow: Any, uri: str, answer: JobDetails, job: Job | None) -> None:
+def _log_run(mlflow: Any, uri: str, answer: JobDetails, job: Job | None, *, is_over: bool) -> None:
     client, steps = mlflow.MlflowClient(uri), [*steps_of(answer)]
     name = re.sub(r"-[0-9a-f]{8}.*", "", answer.id)
     known = client.get_experiment_by_name(name)
@@ -117,7 +118,7 @@ def _log_run(mlflow: Any, uri: str, answer: JobDetails, job: Job | None) -> None
     ]
     for at in range(0, len(metrics), BATCH):
         client.log_batch(run, metrics[at : at + BATCH])
-    if answer.state not in ("running", "paused") or answer.repeat:  # else the next call replaces the run
+    if is_over:
         client.set_terminated(run, _STATUS.get(answer.state, "FAILED"), times_ms[-1])
 
 

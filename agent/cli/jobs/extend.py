@@ -48,8 +48,10 @@ def extend(args: argparse.Namespace) -> int:
     if args.json:
         print_json(done.as_json())
         return 0
-    length = done.length
-    end = f"{length.passes} epochs, or at most {length.rounds} rounds" if length.passes else f"{length.rounds} rounds"
+    rounds, passes = done.length.rounds, done.length.passes
+    end = f"{rounds} rounds"
+    if passes:
+        end = f"{passes} epochs" + f", or after {end} if that is sooner" * (rounds < ROUNDS_MAX)
     if not done.is_changed:
         print(f"nothing to do: {done.id} ends after {end}")
     else:
@@ -76,6 +78,8 @@ def extend_job(job_id: str, rounds: int | None, epochs: int | None, caller: Call
         raise UsageError(f"{client.this_site} runs an older Atoll, which cannot extend jobs", mend="upgrade it")
     before = _length(job, shown)
     _require_open(job, shown, wanted)
+    if wanted.rounds and before.passes and before.rounds == ROUNDS_MAX:
+        raise UsageError(f"job {job.id} ends after {before.passes} epochs", mend="extend it with --epochs")
     _require_no_shorter("rounds", wanted.rounds, before.rounds)
     _require_no_shorter("epochs", wanted.passes, before.passes)
     if before.longest(wanted) == before:

@@ -137,7 +137,7 @@ def _write_result(client: AdminClient, options: ResultOptions) -> JobResult:
         if not options.accepts_checkpoint:
             raise _not_over(client, answer, options)
         found = _write_checkpoint(client, answer, options)
-        _track(client, found.written, answer, options)
+        _track(client, found.written, answer, options, is_over=False)
         return found
     if not answer.round:
         raise NotFound(
@@ -172,7 +172,10 @@ def _not_over(client: AdminClient, answer: JobDetails, options: ResultOptions) -
             assert found.checkpoint is not None, "it was written"
             reasons.append(f"the checkpoint of round {found.checkpoint.round} is in {found.written.folder}")
             mend += "; with --checkpoint, this is no error"
-    what = f"{options.job} is not over: {clean(answer.state)}, {answer.round} of {answer.rounds} rounds are done"
+    done = f"{answer.round} of {answer.rounds} rounds"
+    if answer.epochs:
+        done = f"{answer.epochs_done or 0:.2f} of {answer.epochs} epochs"
+    what = f"{options.job} is not over: {clean(answer.state)}, {done} are done"
     return UsageError(what, why="; ".join(reasons), mend=mend)
 
 
@@ -204,7 +207,9 @@ def _download_checkpoint(client: AdminClient, done: WrittenFiles, answer: JobDet
     return SavedCheckpoint(round=int(headers[ROUND_HEADER]), parameters=headers[PARAMETERS_HEADER])
 
 
-def _track(client: AdminClient, done: WrittenFiles, answer: JobDetails, options: ResultOptions) -> None:
+def _track(
+    client: AdminClient, done: WrittenFiles, answer: JobDetails, options: ResultOptions, *, is_over: bool = True
+) -> None:
     """Hand the metrics to the tools that the command names."""
     if options.tensorboard is not None:
         run = WrittenFiles(options.tensorboard / options.job)
@@ -217,7 +222,7 @@ def _track(client: AdminClient, done: WrittenFiles, answer: JobDetails, options:
     if options.mlflow:
         try:
             job = find_body(client, Job, "job", answer.id)
-            done.runs["mlflow"] = log_to_mlflow(options.mlflow, answer, job)
+            done.runs["mlflow"] = log_to_mlflow(options.mlflow, answer, job, is_over=is_over)
         except UsageError as error:
             done.missing["MLflow run"] = error
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.result import ABOUT, CHECKPOINT, PARTS, job_in
-from agent.cli.jobs.status import read_job
+from agent.cli.jobs.status import read_last_rounds
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
@@ -130,7 +130,7 @@ def _download(connect: Callable[[], AdminClient], spec: JobSpec, path: Path) -> 
             mend=f"write the id of a job, ID:best, ID:final, ID:checkpoint, or the path of a {SUFFIX} file",
         )
     client = connect().for_job(job)
-    shown = read_job(client, job)
+    shown = read_last_rounds(client, job)
     part = part or ("best" if shown.patience and shown.best else "final")
     headers: dict[str, str] = {}
     with path.open("wb") as file:
@@ -151,7 +151,7 @@ def _find_moved_classes(connect: Callable[[], AdminClient], job: str, spec: JobS
         return {}
     try:
         client = connect()
-        code = read_job(client, job).code
+        code = read_last_rounds(client, job).code
         earlier = BundleContent.read(client.get(f"/1/code/{code}")).classes if code else {}
     except AtollError as error:  # a result can outlive its code, and a trial needs no site
         note(clean(f"atoll: the classes of {job} cannot be compared, so keep their order: {error}"))

@@ -23,10 +23,12 @@ from agent.cli.jobs.training_formatting import (
     TITLES,
     cell,
     columns_of,
+    epochs_done,
     least_busy_first,
     open_round_in_words,
     print_sites,
     rates_in_words,
+    rounds_done,
     training_in_words,
 )
 from agent.cli.shared.client import AdminClient, Json
@@ -50,7 +52,7 @@ from agent.wire.answers.jobs import (
     Verdict,
     WatchedJob,
 )
-from agent.wire.catalog_documents import UPDATE_BITS
+from agent.wire.catalog_documents import SHARED_PREFIX, UPDATE_BITS
 
 RECONNECT_S = 60.0
 """The agent may be restarting (an upgrade, a crash); the job goes on without it."""
@@ -109,7 +111,7 @@ def list_jobs(args: argparse.Namespace) -> int:
                 row.recipe,
                 row.dataset,
                 row.state,
-                f"{row.round}/{row.rounds}",
+                ", ".join(filter(None, (rounds_done(row), epochs_done(row)))),
                 row.epoch,
                 row.aggregator,
                 listed(dict(list(metrics_of(row).items())[:1]), means=means_in(row)),
@@ -131,14 +133,15 @@ def show(args: argparse.Namespace) -> int:
         return 0
     answer = read_last_rounds(client, args.job)
     print(
-        f"{clean(answer.id)}: {clean(answer.state)}, round {answer.round}/{answer.rounds},"
+        f"{clean(answer.id)}: {clean(answer.state)}, round {rounds_done(answer)},"
         f" election {answer.epoch}, aggregator {clean(answer.aggregator)}"
         + (f", {left}" if (left := time_left(answer)) else "")
         + (f" ({clean(answer.reason)})" if answer.reason else "")
     )
     for line in (*_progress(answer), *outcome(answer), *_settings(answer)):
         print(line)
-    print(_rows(answer.repeat))
+    if not answer.dataset.startswith(SHARED_PREFIX):
+        print(_rows(answer.repeat))
     standbys = f"; standbys with copies: {clean(answer.standbys)}" if answer.standbys else ""
     print(f"committee: {clean(answer.committee)}{standbys}")
     _print_election(answer.election)
@@ -178,7 +181,7 @@ def show(args: argparse.Namespace) -> int:
 
 
 def _progress(answer: JobDetails) -> Iterator[str]:
-    if phrases := training_in_words(answer.training):
+    if phrases := training_in_words(answer):
         yield f"last rounds: {', '.join(phrases)}"
     if answer.state not in ENDED and (phrases := open_round_in_words(answer)):
         yield f"open round: {'  '.join(phrases)}"
@@ -512,7 +515,7 @@ def _without_time_left(change: WatchedJob) -> WatchedJob:
 
 def _line(change: WatchedJob, *, has_metrics: bool) -> str:
     """The state of a job; with its metrics if ``has_metrics``."""
-    parts = [f"{clean(change.id)}  {clean(change.state)}  round {change.round}/{change.rounds}"]
+    parts = [f"{clean(change.id)}  {clean(change.state)}  round {rounds_done(change)}"]
     if has_metrics and (metrics := metrics_of(change)):
         parts.append(listed(metrics, "  ", means_in(change)))
         # Sites judge a round's parameters when they start the next one from them.
@@ -531,7 +534,7 @@ def _line(change: WatchedJob, *, has_metrics: bool) -> str:
 
 def _figures(change: WatchedJob) -> list[str]:
     """How fast the job trains, and its sites; those that wait most come first."""
-    phrases = training_in_words(change.training)
+    phrases = training_in_words(change)
     if change.training is None or not phrases:
         return []
     lines, sites = [f"    {'  '.join(phrases)}"], least_busy_first(change.training.sites)

@@ -4,7 +4,8 @@ from collections.abc import Sequence
 
 from agent.cli.jobs.metrics_formatting import number
 from agent.cli.shared.output import clean, print_table
-from agent.wire.answers.jobs import JobSummary, Rates, RoundFigures, RoundRow, SiteFigures, Training
+from agent.wire.answers.jobs import JobRow, JobSummary, Rates, RoundFigures, RoundRow, SiteFigures, Training
+from agent.wire.catalog_documents import ROUNDS_MAX
 
 SITES_LISTED = 20
 """Of more sites, the half of this number that train for the least and for the most time are listed."""
@@ -69,13 +70,25 @@ def rates_in_words(rates: Rates) -> list[str]:
     return phrases
 
 
-def training_in_words(training: Training | None) -> list[str]:
+def rounds_done(job: JobRow | JobSummary) -> str:
+    """Return the job's rounds as ``3/10``; a job that sets only epochs has no total."""
+    return f"{job.round}" if job.epochs and job.rounds == ROUNDS_MAX else f"{job.round}/{job.rounds}"
+
+
+def epochs_done(job: JobRow | JobSummary) -> str:
+    """Return the passes over its shared dataset as ``epoch 0.37/2``; empty if there are none."""
+    if job.epochs_done is None:
+        return ""
+    return f"epoch {job.epochs_done:.2f}" + (f"/{job.epochs}" if job.epochs else "")
+
+
+def training_in_words(job: JobSummary) -> list[str]:
     """As ``rates_in_words``, for the whole job."""
-    if training is None:
+    if (training := job.training) is None:
         return []
     phrases = [f"step {training.step:,}"] if training.step else []
-    if training.epochs_done is not None:
-        phrases.append(f"epoch {training.epochs_done:.2f}" + (f"/{training.epochs}" if training.epochs else ""))
+    if epochs := epochs_done(job):
+        phrases.append(epochs)
     return phrases + rates_in_words(training)
 
 

@@ -701,6 +701,8 @@ def _tombstone_row(job: Job, stone: Tombstone) -> JobRow:
         trained=None,
         left_s=None,
         training_here=None,
+        epochs=None,
+        epochs_done=None,
     )
 
 

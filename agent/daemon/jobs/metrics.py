@@ -223,6 +223,7 @@ def underway(machine: JobMachine, site_jobs: SiteJobs, now: float) -> JobProgres
     """
     job, value, region = machine.job, machine.value, site_jobs.region(machine.job.id)
     found = JobProgress(trained=None, left_s=None, training_here=None)
+    found.epochs, found.epochs_done = length_of(job, value).passes or None, (value and value.totals.passes) or None
     if machine.is_over:
         return found
     from agent.logic.federation import training_pace  # noqa: PLC0415 - only for a site with a job

@@ -8,7 +8,7 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.job_state_machine import JobMachine
-from agent.logic.federation.state.job_register_transitions import Contributions, blob_digest, length_of
+from agent.logic.federation.state.job_register_transitions import Contributions, blob_digest
 from agent.logic.federation.training_pace import (
     RoundWork,
     SitePace,
@@ -98,7 +98,6 @@ class TrainingFigures:
         training.sites += self._sites(measure(of_region, lengths_s(of_region)).sites)
         final = machine.value.final if machine.value else None
         training.held_out_loss = dict(final.all_metrics).get("loss") if final else rounds[-1].held_out_loss
-        training.epochs = length_of(machine.job, machine.value).passes or None
         return training
 
     def _figures(self, rounds: Sequence[RoundWork], took_s: dict[int, float]) -> RoundFigures:

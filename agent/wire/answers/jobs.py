@@ -67,8 +67,6 @@ class Training(RoundFigures):
     """How a job has trained in its last rounds."""
 
     held_out_loss: float | None
-    epochs: int | None
-    """The passes after which it ends."""
 
 
 class Curves(JsonObject):
@@ -110,6 +108,9 @@ class JobProgress(JsonObject):
     """The share of this site's present training."""
     left_s: float | None = None
     training_here: OpenTraining | None = None
+    epochs: int | None = None
+    """The passes over its shared dataset after which the job ends, unless it has had all its ``rounds`` before."""
+    epochs_done: float | None = None
 
 
 class Measurements(JsonObject):

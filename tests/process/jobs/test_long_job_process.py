@@ -42,6 +42,7 @@ def train(model, data, run, held_in=0):
         model.weight.data += 0.25
         run.report(loss=1 / run.round, tokens={TOKENS})
 """
+SHARING = '[training.shared]\ncode = "signers"'
 HELD_IN, ROUNDS, EXTENDED = 4, 5, 8
 
 
@@ -56,7 +57,9 @@ def sites():
             (path := site.folder / "rows.csv").write_text(
                 "pause,row\n" + "".join(f"{pause_s},{n}\n" for n in range(99))
             )
-            site.configure(f'[datasets.data]\npath = "{path}"\ncode = "signers"')
+            site.configure(f'[datasets.data]\npath = "{path}"\ncode = "signers"\n{SHARING}')
+        for site in (every[0], every[3]):
+            site.configure("[training.shared]\njobs = []")
         with running(*every):
             start_together(*every)
             yield every
@@ -184,3 +187,49 @@ async def test_the_web_ui_draws_the_curves(sites, job, tmp_path):
             await check_layout(browser, tmp_path / "phone.png")
         finally:
             await browser.close()
+
+
+SHARED_CODE = """
+import time
+import torch
+
+def model():
+    return torch.nn.Linear(1, 1)
+
+def load(table):
+    return table["x"][:, None], table.sample_ids
+
+def evaluate(model, data):
+    return {"loss": model(data[0]).square().mean().item()}
+
+def train(model, data, run):
+    optimizer = run.keep("optimizer", lambda: torch.optim.SGD(model.parameters(), 0.01))
+    for inputs, _ in run.batches(data):
+        time.sleep(0.1)
+        loss = model(inputs).square().mean()
+        loss.backward(), optimizer.step(), optimizer.zero_grad()
+        run.report(loss=loss)
+"""
+
+
+@pytest.mark.prove
+def test_timed_rounds_on_a_shared_dataset_are_paused_and_get_another_epoch(sites, tmp_path):
+    hub, watcher, samples = sites[0], sites[-1], 1000
+    for part, count in (("train", samples), ("val", 50)):
+        (tmp_path / "corpus" / part).mkdir(parents=True)
+        (tmp_path / "corpus" / part / "a.jsonl").write_text("".join(f'{{"x": {n / count}}}\n' for n in range(count)))
+    hub.cli("dataset", "push", str(tmp_path / "corpus"), "--name", "corpus")
+    (tmp_path / "main.py").write_text(SHARED_CODE)
+    keys = 'name = "shared"\ncode = "main.py"\ndataset = "shared:corpus"\nsites_min = 2\n'
+    (tmp_path / "job.toml").write_text(keys + "round_seconds = 1.0\nbatch = 5\nepochs = 1")
+    job = hub.json("job", "submit", str(tmp_path / "job.toml"))["id"]
+    assert when(sites, job, lambda shown: shown["round"] >= 2 and shown["left_s"])["left_s"] < 3600, "not 10,000 rounds"
+    hub.cli("job", "pause", job)
+    assert hub.json("job", "extend", job, "--epochs", "2")["epochs"] == 2
+    print(watcher.cli("job", "show", job).stdout)
+    hub.cli("job", "resume", job)
+    printed = watcher.cli("job", "watch", job, timeout_s=300).stdout
+    print(printed)
+    assert "epoch 2.00/2" in printed
+    assert "samples/s" in printed
+    assert when(sites, job, has_finished)["value"]["totals"]["samples"] == 2 * samples

@@ -165,3 +165,28 @@ def test_what_each_site_has_found_of_the_result_is_read_where_it_can_be_had(worl
             assert await world.results().by_site(world.machine) == read
 
     asyncio.run(run())
+
+
+async def test_a_checkpoint_outlives_its_blob(world):
+    parameters = await world.blobs.put_bytes(b"third")
+    world.value, world.is_over = ended(parameters, state="running"), False
+    checkpoint = await world.results().checkpoint(JOB.id)
+    await world.blobs.remove(parameters)
+    with checkpoint.file:
+        assert (checkpoint.round, checkpoint.content.size, checkpoint.file.read()) == (3, 5, b"third")
+    world.may_hold = False
+    with pytest.raises(Refused, match="may not be at this site"):
+        await world.results().checkpoint(JOB.id)
+
+
+async def test_a_checkpoint_that_is_replaced_before_it_is_here_gives_way_to_the_newer(world, monkeypatch):
+    newer = await world.blobs.put_bytes(b"fifth")
+    values = iter([ended(Digest(b"\7" * 32)), ended(newer, round=5)])
+
+    async def read_register(_driver, machines, _how):
+        machines[0].value = next(values)
+
+    monkeypatch.setattr("agent.daemon.jobs.results.observe", read_register)
+    checkpoint = await world.results().checkpoint(JOB.id)
+    with checkpoint.file:
+        assert (checkpoint.round, checkpoint.file.read()) == (5, b"fifth")

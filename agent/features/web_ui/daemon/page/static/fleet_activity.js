@@ -4,6 +4,7 @@ import { grouped, total } from "./count_charts.js";
 import { hasSensorFault } from "./device_states.js";
 import { badge, byName, element, explanation, inPlace, number, plural, setChildren, setText } from "./elements.js";
 import { ENDED, KINDS as JOB_KINDS, measured } from "./training.js";
+import { roundsDone } from "./training_pace.js";
 
 const LISTED_MAX = 5; // in each card; its view has the others
 const URGENCY = ["bad", "warning", "good", "off"];
@@ -64,7 +65,7 @@ function streamItems(streams, totals) {
 /** @param {Api.JobRow} job */
 function jobItem(job) {
   const isOver = ENDED.includes(job.state);
-  const text = [job.state, !isOver && `round ${job.round} of ${job.rounds}`, Object.keys(job.metrics ?? {}).length && measured(job.metrics, job)];
+  const text = [job.state, !isOver && `round ${roundsDone(job)}`, Object.keys(job.metrics ?? {}).length && measured(job.metrics, job)];
   return { name: job.id, kind: isOver ? "off" : (JOB_KINDS[job.state] ?? "off"), text: text.filter(Boolean).join(", "), href: `#/training/${encodeURIComponent(job.id)}` };
 }
 

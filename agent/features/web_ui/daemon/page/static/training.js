@@ -3,7 +3,7 @@
 import { badge, byName, duration, element, explanation, mountItems, nextStep, number, offer, percent, setFacts, setText, svg, table, unansweredText } from "./elements.js";
 import { lineChart, shareBar } from "./plots.js";
 import { accountsPanel } from "./privacy.js";
-import { paceFacts, pacePanel, shareDone, speed } from "./training_pace.js";
+import { paceFacts, pacePanel, roundsDone, shareDone, speed } from "./training_pace.js";
 
 /** @typedef {{name: string, state: string, reason: string, rounds: number, samples: number, metrics: Record<string, number>, marks: Map<number, string>, pace?: Api.SiteFigures}} Contribution */
 
@@ -44,7 +44,7 @@ function showAll(place, site) {
     columns: [
       { title: "Job", value: (row) => row.id },
       { title: "State", value: (row) => `${ENDED.indexOf(row.state)} ${row.state}`, show: (row) => badge(KINDS[row.state] ?? "off", row.state) },
-      { title: "Rounds", value: (row) => row.round / row.rounds, show: (row) => rounds(row) },
+      { title: "Rounds", value: (row) => shareDone(row), show: (row) => rounds(row) },
       { title: "Result", value: (row) => Object.values(row.metrics)[0], show: (row) => measured(row.metrics, row) },
       { title: "Aggregator", value: (row) => row.aggregator, show: (row) => row.aggregator ?? "–" },
       { title: "Now", value: (row) => row.reason, show: (row) => [row.reason, left(row)].filter(Boolean).join("; ") || "–" },
@@ -74,8 +74,8 @@ function rounds(row) {
   return element(
     "span",
     { class: "with-line" },
-    shareBar(row.round / row.rounds),
-    `${row.round} of ${row.rounds}`,
+    shareBar(shareDone(row)),
+    roundsDone(row),
   );
 }
 
@@ -151,7 +151,7 @@ function showJob(place, site, id) {
     progress.replaceChildren(shareBar(shareDone(job)));
     pace.update(job);
     const told = [
-      ["Round", `${job.round} of ${job.training?.epochs ? "at most " : ""}${job.rounds}${left(job) ? `, ${left(job)}` : ""}`],
+      ["Round", `${roundsDone(job)}${left(job) ? `, ${left(job)}` : ""}`],
       ["Aggregator", job.aggregator ?? "none yet"],
       [isOver ? "End" : "Waiting for", (job.waiting_for || job.reason).replace(/^waiting for /, "") || ENDS[job.state] || "nothing"],
       ["Committee", job.committee.join(", ")],

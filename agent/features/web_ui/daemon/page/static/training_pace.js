@@ -12,9 +12,12 @@ export const speed = (rates) => number(rates?.per_s, `${rates?.unit}/s`);
 
 /**
  * The share of a job that is done; one with epochs ends after them, or after its rounds.
- * @param {Api.JobDetails} job
+ * @param {Api.JobRow | Api.JobDetails} job
  */
-export const shareDone = (job) => Math.max(job.round / job.rounds, job.training?.epochs ? (job.training.epochs_done ?? 0) / job.training.epochs : 0);
+export const shareDone = (job) => Math.max(job.round / job.rounds, job.epochs ? (job.epochs_done ?? 0) / job.epochs : 0);
+
+/** @param {Api.JobRow | Api.JobDetails} job */
+export const roundsDone = (job) => (job.epochs ? `${job.round}, epoch ${(job.epochs_done ?? 0).toFixed(2)} of ${job.epochs}` : `${job.round} of ${job.rounds}`);
 
 /**
  * Names and texts of the figures that are known of the last rounds and the open one.
@@ -24,7 +27,7 @@ export function paceFacts(job) {
   const facts = [];
   const last = job.training;
   if (last?.step) facts.push(["Step", last.step.toLocaleString("en")]);
-  if (isKnown(last?.epochs_done)) facts.push(["Epoch", last.epochs_done.toFixed(2) + (last.epochs ? ` of ${last.epochs}` : "")]);
+  if (isKnown(job.epochs_done) && !job.epochs) facts.push(["Epoch", job.epochs_done.toFixed(2)]);
   if (isKnown(last?.train_loss)) facts.push(["Loss", `${number(last.train_loss)} in training, ${number(last.held_out_loss)} held out`]);
   if (isKnown(last?.per_s)) facts.push(["Speed", `${speed(last)}, ${duration(last.round_s)} a round`]);
   if (isKnown(last?.training_share)) facts.push(["Training", `${percent(last.training_share)} of the time`]);
