@@ -140,8 +140,6 @@ def show(args: argparse.Namespace) -> int:
     )
     for line in (*_progress(answer), *outcome(answer), *_settings(answer)):
         print(line)
-    if not answer.dataset.startswith(SHARED_PREFIX):
-        print(_rows(answer.repeat))
     standbys = f"; standbys with copies: {clean(answer.standbys)}" if answer.standbys else ""
     print(f"committee: {clean(answer.committee)}{standbys}")
     _print_election(answer.election)
@@ -212,6 +210,8 @@ def _settings(answer: JobDetails) -> Iterator[str]:
         yield f"{'only evaluates' if answer.evaluate_only else 'starts from'}: {clean(start)}"
     if sampled := answer.sites_per_round:
         yield f"sites per round: {sampled}, drawn at random; each round's metrics come from one such sample"
+    if not answer.dataset.startswith(SHARED_PREFIX):
+        yield _rows(answer.repeat)
 
 
 def _print_election(election: Vacancy | None) -> None:
@@ -452,7 +452,7 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
     state, last = "waiting", ""
     evaluated: object = None
     """The metrics that were printed last, and the round that has made them."""
-    training = None
+    figures: list[str] = []
     client = client.for_job(job)
     for change in _changes(client, job):
         state = change.state
@@ -462,7 +462,8 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
             found = change.evaluated_round, metrics_of(change)
             has_metrics, evaluated = found != evaluated, found
             news = _line(_without_time_left(change), has_metrics=False)
-            has_figures, training = change.training != training, change.training
+            printed, figures = figures, _figures(change)
+            has_figures = figures != printed
             if has_metrics or has_figures or news != last:
                 lines = [_line(change, has_metrics=has_metrics)]
                 if has_metrics:
@@ -470,7 +471,7 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
                     if change.best_unknown:
                         lines.append(f"    NO BEST ROUND: {clean(change.best_unknown)}")
                 if has_figures:
-                    lines += _figures(change)
+                    lines += figures
                 print("\n".join(lines), flush=True)
                 last = news
         if state in ENDED:

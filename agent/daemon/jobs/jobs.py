@@ -401,7 +401,7 @@ class AdminJobs:
                     update = self._watched_state(machine, vacancy)
                 now = monotonic_s()
                 is_over = machine.is_over  # it may end while the reader takes this update
-                if is_over or updates_round != _committed(machine):
+                if is_over or machine.job.is_paused or updates_round != _committed(machine):
                     updates = None
                 has_news = _is_training(machine, self._site) or updates != sent_updates
                 if update != last or (has_news and now - sent_at >= PROGRESS_EVERY_S):

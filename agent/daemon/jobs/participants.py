@@ -74,11 +74,11 @@ class JobCohorts:
         for row in offline[ASKED_MAX:]:
             missing.add(row.name, Unreachable(row.reason))
         rows = [row for row in rows if row.name not in names] + offline[:ASKED_MAX]
-        return Participants(rows, waiting_for, missing.list_unanswered(), _count_updates(report))
+        return Participants(rows, waiting_for, missing.list_unanswered(), _count_updates(machine, report))
 
     async def updates(self, machine: JobMachine) -> OpenUpdates | None:
         """Return how many updates the open round has; None if its aggregator does not tell."""
-        return _count_updates(await self._report(machine))
+        return _count_updates(machine, await self._report(machine))
 
     async def _report(self, machine: JobMachine) -> CohortReport | None:
         return await self._from_aggregator(machine) if machine.aggregation is None else machine.aggregation.report()
@@ -237,8 +237,10 @@ def with_former_participants(
     return [*rows, *(ParticipantRow(site=sites[party], state="over", reason="", name=party) for party in former)]
 
 
-def _count_updates(report: CohortReport | None) -> OpenUpdates | None:
+def _count_updates(machine: JobMachine, report: CohortReport | None) -> OpenUpdates | None:
     if report is None or not 0 < len(report.members) < COHORT_TOLD_MAX:
+        return None
+    if machine.value is None or machine.value.state != "running":  # the report is of the round before
         return None
     states = [member.state for member in report.members if member.state not in ("out", "withdrawn")]
     return OpenUpdates(arrived=states.count("fetched"), expected=len(states))

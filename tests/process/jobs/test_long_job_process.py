@@ -226,10 +226,8 @@ def test_timed_rounds_on_a_shared_dataset_are_paused_and_get_another_epoch(sites
     assert when(sites, job, lambda shown: shown["round"] >= 2 and shown["left_s"])["left_s"] < 3600, "not 10,000 rounds"
     hub.cli("job", "pause", job)
     assert hub.json("job", "extend", job, "--epochs", "2")["epochs"] == 2
-    print(watcher.cli("job", "show", job).stdout)
     hub.cli("job", "resume", job)
     printed = watcher.cli("job", "watch", job, timeout_s=300).stdout
-    print(printed)
     assert "epoch 2.00/2" in printed
     assert "samples/s" in printed
     assert when(sites, job, has_finished)["value"]["totals"]["samples"] == 2 * samples
