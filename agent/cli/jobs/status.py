@@ -39,7 +39,6 @@ from agent.drivers.system.feature_registry import load_part
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import Unreachable
 from agent.wire.answers.jobs import (
-    Cycles,
     EvaluatedRound,
     JobDetails,
     JobList,
@@ -138,7 +137,7 @@ def show(args: argparse.Namespace) -> int:
         + (f", {left}" if (left := time_left(answer)) else "")
         + (f" ({clean(answer.reason)})" if answer.reason else "")
     )
-    for line in (*_progress(answer), *outcome(answer), *_settings(answer)):
+    for line in (*_progress(answer), *outcome(answer), *_settings(answer), *_rows(answer)):
         print(line)
     standbys = f"; standbys with copies: {clean(answer.standbys)}" if answer.standbys else ""
     print(f"committee: {clean(answer.committee)}{standbys}")
@@ -185,13 +184,14 @@ def _progress(answer: JobDetails) -> Iterator[str]:
         yield f"open round: {'  '.join(phrases)}"
 
 
-def _rows(repeat: Cycles | None) -> str:
-    if not repeat:
-        return "rows: those that each site had when it first trained; later ones need a new job"
-    return (
-        f"repeats: {repeat.cycle} of at most {repeat.cycles_max} cycles so far; the next needs"
-        f" {repeat.labels_new} new rows and a rest of {repeat.hours_min:g} h"
-    )
+def _rows(answer: JobDetails) -> Iterator[str]:
+    if repeat := answer.repeat:
+        yield (
+            f"repeats: {repeat.cycle} of at most {repeat.cycles_max} cycles so far; the next needs"
+            f" {repeat.labels_new} new rows and a rest of {repeat.hours_min:g} h"
+        )
+    elif not answer.dataset.startswith(SHARED_PREFIX):
+        yield "rows: those that each site had when it first trained; later ones need a new job"
 
 
 def _settings(answer: JobDetails) -> Iterator[str]:
@@ -210,8 +210,6 @@ def _settings(answer: JobDetails) -> Iterator[str]:
         yield f"{'only evaluates' if answer.evaluate_only else 'starts from'}: {clean(start)}"
     if sampled := answer.sites_per_round:
         yield f"sites per round: {sampled}, drawn at random; each round's metrics come from one such sample"
-    if not answer.dataset.startswith(SHARED_PREFIX):
-        yield _rows(answer.repeat)
 
 
 def _print_election(election: Vacancy | None) -> None:

@@ -185,7 +185,14 @@ def test_who_took_part_and_was_not_counted_is_said_in_one_line(
     ]
 
     async def job(name: str, **_page: int) -> dict[str, Any]:
-        return {**change("finished", 3), "id": name, "committee": [], "participants": [], "rounds_done": rows}
+        return {
+            "dataset": "digits",
+            **change("finished", 3),
+            "id": name,
+            "committee": [],
+            "participants": [],
+            "rounds_done": rows,
+        }
 
     monkeypatch.setattr(canned, "job", job)
     canned.changes = [change("finished", 3)]
