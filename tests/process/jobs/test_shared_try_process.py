@@ -107,3 +107,30 @@ def train(net, data, run):
     done = try_job(rows, source, "rounds = 2\nround_steps = 3\nbatch = 2", dataset="rows")
     assert result(rows).item() == 5 * 30 / 40
     assert "trained: 6 steps, 240 tokens" in done.stdout
+
+
+def test_a_table_of_paths_is_weighted_by_the_samples_that_load_makes(tmp_path) -> None:
+    for name, size in {"train/0.bin": 10, "train/1.bin": 30, "val/0.bin": 1000}.items():
+        (file := tmp_path / "tokens" / name).parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(bytes(size))
+    source = """
+import numpy, torch
+model = lambda: torch.nn.Linear(1, 1)
+load = lambda table: numpy.concatenate([numpy.fromfile(path, numpy.uint8) for path in table["path"]])
+evaluate = lambda net, data: {"loss": 0.0}
+def train(net, data):
+    net.weight.data.fill_(len(data))
+"""
+    try_job(tmp_path / "tokens", source, "rounds = 1", dataset="tokens")
+    assert result(tmp_path / "tokens").item() == (10 * 10 + 30 * 30) / 40
+
+
+def test_tokens_are_cut_as_the_options_say(tmp_path) -> None:
+    (tokens := tmp_path / "tokens.bin").write_bytes(b"".join((at % 5).to_bytes(2, "little") for at in range(300)))
+    source = (
+        "import torch\nmodel = lambda: torch.nn.Embedding(5, 5)\n"
+        "load = lambda table: (table['tokens'][:, 1], table['tokens'][:, 2])\n"
+    )
+    done = try_job(tokens, source, "epochs = 1", "--dtype", "uint16", "--sequence", 3, "--holdout", 0.2)
+    assert "2 sites share 80 samples, and evaluate on the same 20 others" in done.stdout
+    assert "stopped early" not in done.stdout
