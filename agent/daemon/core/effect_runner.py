@@ -27,7 +27,6 @@ from agent.foundation.ids import Digest, SiteId, short
 from agent.logic.bundles.error_summary import DISK_FULL, Cause, cause_of, summary_of
 from agent.logic.distribution.fetch_events import FetchNotice, SourceRole
 from agent.logic.federation.state import events as job
-from agent.logic.federation.state.job_register_transitions import JobLength
 from agent.logic.membership.events import SendGossip
 from agent.logic.site.code_permission import NOT_ALLOWED
 from agent.logic.site.site_events_and_effects import (
@@ -75,7 +74,7 @@ from agent.logic.training.trainer_messages import (
     UpdatesRejected,
 )
 from agent.logic.training.update_ranges import cut, parts_of
-from agent.wire.catalog_documents import Body, Job
+from agent.wire.catalog_documents import Body, Job, JobLength
 from agent.wire.gateway_control_messages import Traffic
 from agent.wire.internal.collected_data import LABELLED
 from agent.wire.mesh_calls import Call, Declined, Reply, Summand, UpdateParts

@@ -610,6 +610,7 @@ SiteEffect = (
     | job.Progressed
     | job.Recovered
     | job.Train
+    | job.PrefetchShards
     | job.Evaluate
     | job.Check
     | job.CountRows

@@ -1016,7 +1016,7 @@ class Aggregator:
         self._if_extended = value.extension, partial(self._secure_round, parameters, carried, summed=summed)
         by_site = None
         if self._job.evaluate_only:  # the sites have evaluated the result already
-            metrics, findings, of_sites = of_only_round(whole)
+            metrics, findings, of_sites = of_only_round(self._job, whole)
             by_site = self._evaluations_stored(of_sites)
             end = finish(None, 0, self.epoch, self._outbox.operation(), metrics, "", self._job.best, by_site, findings)
             change = together(change, end)

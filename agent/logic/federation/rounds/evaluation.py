@@ -92,14 +92,14 @@ class SiteEvaluations(Struct):
     sites: Annotated[tuple[SiteEvaluation, ...], AtMost(10_000)]
 
 
-def of_only_round(content: Contributions) -> tuple[Metrics, Findings, dict[SiteId, Metrics]]:
+def of_only_round(job: Job, content: Contributions) -> tuple[Metrics, Findings, dict[SiteId, Metrics]]:
     """As ``combined`` and ``by_site`` of ``EvaluationRequests``, for a job whose only round is its evaluation."""
     by_site = {
         entry.site: tuple(dict(entry.built_in + entry.metrics).items())[:SENT_MAX]
         for entry in content.entries
         if entry.metrics
     }
-    found = metrics_of_round(content).metrics
+    found = metrics_of_round(content, is_shared=bool(job.shared_name)).metrics
     metrics = (*found, ("sites", float(len(content.entries)))) if found else ()
     return metrics, Findings(bool(content.pooled)), by_site
 

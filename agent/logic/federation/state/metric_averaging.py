@@ -50,10 +50,12 @@ def measured(metrics: Metrics) -> dict[str, float]:
     return {name: number for name, number in metrics if name not in NOT_MEASURED}
 
 
-def metrics_of_round(content: Contributions) -> RoundMetrics:
-    """Combine the metrics of the updates that a round counted."""
+def metrics_of_round(content: Contributions, *, is_shared: bool = False) -> RoundMetrics:
+    """Combine the metrics of a round's updates. Their spans show a shared dataset, unless the job only evaluates."""
     entries = ((entry.samples, dict(entry.metrics), bool(entry.round)) for entry in content.entries)
-    return combine_metrics(entries, content.pooled, is_shared=any(entry.spans for entry in content.entries))
+    return combine_metrics(
+        entries, content.pooled, is_shared=is_shared or any(entry.spans for entry in content.entries)
+    )
 
 
 def pooled_counts(pool: CountsPool, reports: Mapping[Any, Offer | NoticeReply | EvaluateReply]) -> MetricCounts | None:
