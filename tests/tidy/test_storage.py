@@ -63,6 +63,7 @@ OTHER_OVERWRITES = {
     "features/launcher/drivers/rank.py": 2,
     "drivers/processes/files_passed_to_workers.py": 1,
     "drivers/training/row_files.py": 1,
+    "drivers/datasets/sharding/shard_cutting.py": 1,
     "features/privacy/drivers/secure_sums.py": 2,
     "features/privacy/drivers/isolated_training.py": 1,
     "drivers/blobs/file_writing.py": 1,  # the map of a download

@@ -22,7 +22,7 @@ from agent.logic.datasets.index import SHARD_BYTES_MAX, SHARDS_MAX, DatasetIndex
 from agent.logic.distribution.manifest import digest_of_data
 
 SHARDS: Final = 256
-"""A dataset gets one to two times so many if their sizes allow it, so that few sites of a job have to fetch the same one."""
+"""A dataset gets one to two times so many if their sizes allow it, so that few sites fetch the same one."""
 USUAL_BYTES_MIN, USUAL_BYTES_MAX = 64 << 10, 64 << 20
 """A smaller shard costs more to ask for than to send. A larger one delays a round, and fills a trainer's memory."""
 VAL_SHARD_BYTES_MIN: Final = 4 << 20

@@ -69,7 +69,7 @@ def test_every_example_can_be_copied_from_a_narrow_terminal(monkeypatch):
         ("dmeo --keep", ["demo"]),
         ("models list", ["model"]),
         ("sup", ["support-bundle"]),
-        ("push m.onnx", ["model push"]),
+        ("push m.onnx", ["model push", "dataset push"]),
         ("watch", ["job watch", "stream watch"]),
         ("model psuh m.onnx", ["model push"]),
         ("model ls", ["model list"]),
