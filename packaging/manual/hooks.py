@@ -19,7 +19,7 @@ HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 DOCS = ROOT / "docs"
 RESULTS = sorted(file for kind in ("md", "svg") for file in ROOT.glob(f"benchmarks/results/*.{kind}"))
-DEPLOYMENTS = [f"examples/{name}/README.md" for name in ("metro", "shops", "factory", "hospitals")]
+DEPLOYMENTS = [f"examples/{name}/README.md" for name in ("metro", "shops", "factory", "hospitals", "pretrain")]
 FROM_OUTSIDE = ("CHANGELOG.md", "CONTRIBUTING.md", *DEPLOYMENTS, *(str(file.relative_to(ROOT)) for file in RESULTS))
 """Files of the checkout that the site has under the same path."""
 LINK = re.compile(r"\[((?:[^\[\]]|\[[^\[\]]*\])*)\]\(((?:\.\.|docs|benchmarks)/[^)#\s]*|\w+\.ipynb)(#[^)\s]*)?\)")
