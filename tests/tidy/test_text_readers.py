@@ -93,7 +93,7 @@ MACHINES = {
     "cli/upgrades/upgrade.py": {"_pack"},
     "installer/installer.py": {"_open_plain_file", "_read_boot_id"},
     "cli/jobs/start_matching.py": {"_require_comparable"},
-    "cli/jobs/result.py": {"job_in"},
+    "cli/jobs/result.py": {"_read_about"},
     "cli/jobs/start_parameters.py": {"_copy_with_label", "Start.upload"},
     "drivers/training/processes.py": {"_check_start"},
     "features/privacy/drivers/isolated_training.py": {"_append_end", "_value_bytes"},
@@ -184,6 +184,8 @@ MACHINES = {
     # wheels, and what pip writes
     "cli/bundles/wheel_locking.py": {"_append", "_installed", "_pip", "_resolved"},
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
+    "daemon/jobs/results.py": {"AdminJobResults.checkpoint"},  # a blob
+    "daemon/jobs/training_figures.py": {"TrainingFigures._read_files"},  # blobs
     "daemon/core/called_models.py": {"_called_by"},  # a blob
     "cli/jobs/dry_run_simulation.py": {"JobDryRun.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
