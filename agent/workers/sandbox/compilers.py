@@ -7,8 +7,8 @@ Sources: PyTorch 2.13, ``torch/_inductor/{cpp_builder,cpu_vec_isa,async_compile,
 ``runtime/{build,cache}.py`` and ``backends/nvidia/{driver,compiler}.py``.
 """
 
-import ctypes
 import os
+import select
 import signal
 import sys
 import sysconfig
@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from agent.drivers.system.compiler_lookup import COMPILER_PATH
-from agent.workers.sandbox.system_call_filter import PR_SET_PDEATHSIG
+from agent.drivers.system.linux_calls import pidfd_open
 
 _TOOLCHAIN: Final = ("/sbin/ldconfig", "/usr/libexec/gcc", "/usr/include", "/usr/local/include")
 """Triton asks ``ldconfig`` for the driver's library. The rest of GCC and Triton's ``ptxas`` are among libraries."""
@@ -49,15 +49,16 @@ def end_group_with_this_process() -> None:
     """
     leader = os.getpid()
     assert os.getpgrp() == leader, "the fork server gives each worker a group of its own"
+    # Not PR_SET_PDEATHSIG: Landlock lets no signal leave the sandbox, not even that one.
+    ending = pidfd_open(leader)
     if watcher := os.fork():
+        os.close(ending)
         os.setpgid(watcher, watcher)  # it must stay awake while the group is suspended
         return
     try:
-        os.closerange(0, os.sysconf("SC_OPEN_MAX"))  # the trainer's channel must close when the trainer ends
-        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
-        if os.getppid() == leader:
-            signal.sigwait({signal.SIGTERM})
+        os.dup2(ending, 0)
+        os.closerange(1, os.sysconf("SC_OPEN_MAX"))  # the trainer's channel must close when the trainer ends
+        select.select([0], [], [])
         with suppress(ProcessLookupError):
             os.killpg(leader, signal.SIGKILL)
     finally:

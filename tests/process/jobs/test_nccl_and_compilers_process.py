@@ -110,8 +110,8 @@ def train(model, data):
 """
 WAITING_CHILD = """
 def train(model, data):
-    # Its parent ends at once, so it is no descendant of the trainer.
-    subprocess.run(["sh", "-c", "sleep 1000 & echo $! > ../child"], check=True)
+    # Its parent ends at once, so it is no descendant of the trainer. It survives the SIGHUP of an orphaned group.
+    subprocess.run(["sh", "-c", "trap '' HUP; sleep 1000 & echo $! > ../child"], check=True)
 """
 GREEDY_CHILDREN = """
 def train(model, data):
@@ -230,8 +230,9 @@ async def test_children_are_suspended_and_end_with_their_trainer(site, end):
     await site.train(WAITING_CHILD, may_compile=True)
     child = site.child()
     await asyncio.to_thread(wait_for, lambda: child.status() == psutil.STATUS_STOPPED)
+    (watcher,) = psutil.Process(os.getpgid(child.pid)).children()
     if end == "release":
         await site.trainers.release(site.job.id)
     else:
         os.kill(os.getpgid(child.pid), 9)
-    wait_for(lambda: not living([child]))  # without the event loop, which a crashed agent lacks too
+    wait_for(lambda: not living([child, watcher]))  # without the event loop, which a crashed agent lacks too
