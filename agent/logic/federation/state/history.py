@@ -220,6 +220,8 @@ class RoundHistory:
         self._recoveries = value.recoveries
         for number in [number for number in self._rounds if number > value.round]:
             self.names.discard(self._rounds.pop(number).contributions)
+        if self._job.leases_samples and isinstance(self._rounds.get(value.round), RoundSummary):
+            del self._rounds[value.round]  # it is read again, because the next round goes on from its ledger
         self._head, self._complete, self._seeking = None, 0, None
         self._summarised = min(self._summarised, value.round)
         self._is_doubted, self._retry_at = True, NEVER

@@ -6,7 +6,7 @@ from agent.logic.election.committee_reconfiguration import CommitteeRoster
 from agent.logic.federation.rounds.update_weighting import late_by
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import FetchBlob
-from agent.logic.federation.state.history import CommittedRound, RoundHistory
+from agent.logic.federation.state.history import ROUNDS_BACK, CommittedRound, RoundHistory
 from agent.logic.federation.state.job_register import Register
 from agent.logic.federation.state.job_register_transitions import Contribution
 from tests.unit.logic.federation.federated_site import (
@@ -51,3 +51,20 @@ def test_one_member_that_tells_ever_new_tales_does_not_drown_what_two_say() -> N
         register.hear(liar, CommitteeRoster(4 + 2 * n, (liar, ME, BERT), ()), 0.0)
     register.hear(BERT, true, 0.0)
     assert register.roster == true
+
+
+def test_the_last_round_is_read_again_if_a_recovery_goes_back_to_one_that_is_only_summarised() -> None:
+    """Its record has the ledger of a shared dataset, without which no samples are leased."""
+    out, around = new_outbox(), Around(ANNA)
+    shared = job(dataset="shared:d", shared_data=digest("index"))
+    history = RoundHistory(JobEnv(shared, ME, out, around), lambda: (ANNA,), lambda _: None)
+    rounds = [contributions(1, None)]
+    for number in range(2, ROUNDS_BACK + 5):
+        rounds.append(contributions(number, rounds[-1][0]))
+    for name, _, content in rounds:
+        history.record(name, content, 0.0)
+    name, data, content = rounds[1]
+    recovered = value(round=2, epoch=2**20, recoveries=1, contributions=name)
+    history.follow(recovered)
+    history.blob_read(name, data, 1.0)
+    assert history.last(recovered) == content
