@@ -15,7 +15,7 @@ Source: Nguyen et al. 2022, "Federated Learning with Buffered Asynchronous Aggre
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from math import isqrt
+from math import isfinite, isqrt
 
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
@@ -25,6 +25,8 @@ from agent.wire.training_work import AMOUNT_MAX, Work, WorkTotals, count_samples
 
 WEIGHT_BITS = 32
 """The weights of a round are scaled to a sum of so many bits, which an exact mean has room for."""
+TOTAL_MAX = 2**63 - 1
+"""No site could read a job state with a larger total. Only false reports get there."""
 
 
 class CountedUpdate(Struct):
@@ -94,24 +96,31 @@ def summed_work(works: Sequence[Work | None]) -> Work | None:
         return None
     losses = [(work.loss, work.amount) for work in known if work.loss is not None]
     with_loss = sum(amount for _, amount in losses)
+    mean_loss = sum(loss * (amount / with_loss) for loss, amount in losses)
     return Work(
         min(AMOUNT_MAX, sum(work.amount for work in known)),
         known[0].unit,
         max(work.steps for work in known),
         sum(work.seconds for work in known) / len(known),
-        sum(loss * (amount / with_loss) for loss, amount in losses) if losses else None,
+        mean_loss if losses and isfinite(mean_loss) else None,
     )
 
 
 def totals_after(totals: WorkTotals, entries: Sequence[Contribution], round_steps: int) -> WorkTotals:
     """Return the totals with a round's work. Sites that do not tell theirs have made the job's ``round_steps``."""
     steps = max((round_steps if entry.work is None else entry.work.steps for entry in entries), default=0)
+    steps = min(steps, round_steps or steps)  # all sites' schedules follow it, whatever one of them reports
     samples = tokens = 0
     for entry in entries:
         work = entry.work
         tokens += work.amount if work and work.unit == "tokens" else 0
         samples += count_samples(entry.spans) or (work.amount if work and work.unit == "samples" else 0)
-    return replace(totals, steps=totals.steps + steps, samples=totals.samples + samples, tokens=totals.tokens + tokens)
+    return WorkTotals(
+        min(TOTAL_MAX, totals.steps + steps),
+        min(TOTAL_MAX, totals.samples + samples),
+        min(TOTAL_MAX, totals.tokens + tokens),
+        totals.passes,
+    )
 
 
 def weight_of(samples: int, late_by: int) -> int:

@@ -1,11 +1,13 @@
 from dataclasses import replace
+from sys import float_info
 
 import pytest
 
 from agent.logic.federation.rounds.update_weighting import CountedUpdate, summed_work, totals_after, weighted_by_work
 from agent.logic.federation.state.job_register_transitions import Contribution
 from agent.wire.mesh_calls import Offer
-from agent.wire.training_work import AMOUNT_MAX, Span, Work, WorkTotals
+from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.training_work import AMOUNT_MAX, SPANS_MAX, Span, Work, WorkTotals
 from tests.unit.logic.federation.federated_site import ANNA, JOB, digest
 
 FAST, SLOW = Work(3000, "tokens", 30, 10.0, 2.0), Work(1000, "tokens", 10, 12.0, 4.0)
@@ -41,3 +43,17 @@ def test_the_global_step_grows_by_the_most_steps_of_a_site_or_else_by_round_step
     entries = [Contribution(ANNA, digest("u"), 8, spans=(Span(0, 0, 0, 8),), work=work) for work in (FAST, SLOW)]
     assert totals_after(WorkTotals(5, 1, 1), entries, 0) == WorkTotals(35, 17, 4001)
     assert totals_after(WorkTotals(5), [Contribution(ANNA, digest("u"), 8)], 100) == WorkTotals(105)
+
+
+def test_no_site_moves_the_global_step_by_more_than_round_steps():
+    entries = [Contribution(ANNA, digest("u"), 8, work=replace(FAST, steps=AMOUNT_MAX))]
+    assert totals_after(WorkTotals(5), entries, 100).steps == 105
+
+
+def test_no_reported_work_makes_the_job_state_unreadable():
+    entries = [Contribution(ANNA, digest("u"), 8, spans=(Span(0, 0, 0, 2**48),) * SPANS_MAX, work=FAST)] * 32
+    totals = totals_after(WorkTotals(2**63 - 1, 0, 2**63 - 1), entries, 0)
+    assert unpack(WorkTotals, pack(totals)) == totals
+    for sites in range(1, 30):
+        work = summed_work([replace(FAST, loss=float_info.max)] * sites)
+        assert unpack(Work, pack(work)) == work

@@ -27,8 +27,10 @@ from agent.logic.federation.state.job_register_transitions import (
     initialise,
 )
 from agent.logic.federation.state.metric_averaging import METRICS_MAX, combine_metrics
+from agent.wire.catalog_documents import JobLength
 from agent.wire.limits import REGISTER_VALUE_BYTES_MAX
 from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.training_work import WorkTotals
 from tests.unit.logic.federation.federated_site import ANNA, BERT, ME, digest, job, value
 
 
@@ -209,6 +211,8 @@ def test_two_rounds_with_as_many_metrics_as_may_be_fit_into_a_register() -> None
         operations=(b"o" * 48,) * OPERATIONS_KEPT,
         recoveries=99,
         roster=CommitteeRoster(2**60, (ME,) * 5, (ANNA,) * 5),
+        totals=WorkTotals(2**60, 2**60, 2**60, 1.5),
+        extension=JobLength(10_000, 1000),
     )
     for figures in (metrics, tuple((name.replace("1", "\N{KANGXI RADICAL ONE}"), 0.1) for name, _ in metrics)):
         judged = evaluation(9, four, (*figures, ("sites", 4.0)))
