@@ -143,7 +143,7 @@ class AdminJobResults:
                 raise NotFound(f"{job} has no checkpoint", why="no round has been committed")
             try:
                 path = await self._here(machine, value.parameters)
-                content = await asyncio.to_thread(untied, path) if machine.job.ties_once else None
+                content = await asyncio.to_thread(untied, path) if machine.job.code else None
                 content = content or FileOfParts(b"", [FilePart(path, 0, path.stat().st_size)])
                 return Checkpoint(value.round, value.parameters, content, path.open("rb", buffering=0))
             except (AtollError, FileNotFoundError):
@@ -170,7 +170,8 @@ class AdminJobResults:
                     " recovered, use the files of an earlier atoll job result, or submit the job again"
                 ),
             ) from error
-        if not machine.job.ties_once or (whole := await store_untied(self._blobs, digest)) == digest:
+        # The file tells, because an older command drops ``Job.ties_once`` when it pauses the job.
+        if not machine.job.code or (whole := await store_untied(self._blobs, digest)) == digest:
             return path
         self._driver.feed(BlobStored(whole))
         return self._blobs.path(whole)

@@ -31,5 +31,6 @@ def test_every_number_is_a_term_but_those_that_pausing_and_cancelling_change() -
         "submitted_ms",
         "publish_if_worse",
         "is_start_altered",
+        "ties_once",
     }
     assert idle(JOB.privacy, lambda privacy: replace(JOB, privacy=privacy)) == set()
