@@ -60,7 +60,8 @@ class DatasetSection(Struct):
     jobs: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_NAME_OR_STAR)] = setting(
         ("*",), DELEGATED, stricter=allows_fewer
     )
-    """Names of the jobs that may use the data; `["*"]` allows every job of the admins."""
+    """Names or ids of the jobs that may use the data; `["*"]` allows every job of the admins. An entry that
+    ends in a dash and 8 hexadecimal digits is an id."""
 
     residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = setting(
         (), DELEGATED, stricter=fewer_places

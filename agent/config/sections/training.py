@@ -105,7 +105,7 @@ class SharedSection(Struct):
     jobs: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_NAME_OR_STAR)] = setting(
         ("*",), DELEGATED, is_live=True, stricter=allows_fewer
     )
-    """Names of the jobs that may train here. `["*"]` allows every job, and `[]` keeps this site out of all."""
+    """Names or ids of the jobs that may train here. `["*"]` allows every job, and `[]` keeps this site out of all."""
 
 
 class TrainingSection(Struct):

@@ -3,8 +3,9 @@
 ``SiteJobContext`` tells them what they need to know of members, blobs and settings.
 """
 
+import re
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
 from fnmatch import fnmatchcase
@@ -61,6 +62,8 @@ JOBS_MAX = 10_000
 """Far more jobs than a site trains; bounds the memory that signed jobs can use."""
 NO_ROOM_CHARS_MAX = 300
 """The refusal must fit into a ``NoticeReply``."""
+ID_ENDING = re.compile(r"-[0-9a-f]{8}$")
+"""What a job's id has besides its name."""
 MISSED_MAX = 64
 """Calls about unknown jobs that are remembered; a job's document is a few seconds behind such a call."""
 BEHIND = "this site first catches up with the cluster's settings"
@@ -96,6 +99,12 @@ HIDDEN_SHARE = 1e-9
 
 It is so small that chance never puts a hidden site before a site that is not hidden.
 """
+
+
+def _is_listed(job_id: str, allowed: Sequence[str]) -> bool:
+    """Whether a setting ``jobs`` has the job's id or name. An id allows only its job, and none that is named so."""
+    name = job_id.rpartition("-")[0]
+    return any(fnmatchcase(job_id, entry) or (entry == name and not ID_ENDING.search(entry)) for entry in allowed)
 
 
 class SiteJobContext:
@@ -242,8 +251,7 @@ class SiteJobContext:
                 f"no dataset '{job.dataset}' here; bind one with [datasets.{job.dataset}] path = "
                 "... in the configuration"
             )
-        is_named = bool(job.shared_name) and job.id.rpartition("-")[0] in patterns
-        if is_named or any(fnmatchcase(job.id, pattern) for pattern in patterns):
+        if _is_listed(job.id, patterns):
             return ""
         if job.shared_name:
             return 'the operator keeps the job away from this site; [training.shared] jobs = ["*"] allows it'

@@ -54,3 +54,21 @@ def test_a_job_cannot_name_a_sites_own_dataset_and_an_index():
     _, node, job = submitted(shared_code="signers")
     assert node.site.site_jobs.refusal(replace(job, dataset="d"))
     assert node.site.site_jobs.refusal(replace(job, shared_data=b""))
+
+
+@pytest.mark.parametrize(
+    ("allowed", "job_id", "is_allowed"),
+    [
+        ("text", "text-0123abcd", True),
+        ("my-text", "my-text-0123abcd", True),
+        ("text", "text-more-0123abcd", False),
+        ("text-0123abcd", "text-0123abcd", True),
+        ("text-0123abcd", "text-0123abcd-4567cdef", False),
+    ],
+)
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_jobs_are_allowed_by_name_or_by_id_and_no_name_passes_for_an_id(allowed, job_id, is_allowed, is_shared):
+    _, node, job = submitted(shared_code="signers", shared_jobs=(allowed,))
+    node.site.settings.datasets["d"] = (allowed,)
+    job = replace(job, id=job_id) if is_shared else replace(job, id=job_id, dataset="d", shared_data=b"")
+    assert (not node.site.site_jobs.refusal(job)) == is_allowed
