@@ -87,8 +87,7 @@ def _parameters_of(function: ast.FunctionDef) -> tuple[list[str], set[str]]:
 def _find_imported_train(bundle: CodeBundle) -> ast.FunctionDef | None:
     """Return a ``train`` that the main file imports from another, unless something may change its parameters."""
     statements = _statements_of(bundle, bundle.main)
-    names = (node for statement in statements for node in ast.walk(statement) if isinstance(node, ast.Name))
-    if any(name.id == "train" and isinstance(name.ctx, ast.Store) for name in names):
+    if _is_assigned(statements, "train"):
         return None
     for statement in reversed(statements):
         if isinstance(statement, ast.ImportFrom) and statement.module:
@@ -96,8 +95,14 @@ def _find_imported_train(bundle: CodeBundle) -> ast.FunctionDef | None:
                 if (alias.asname or alias.name) == "train":
                     path = f"{PurePosixPath(*statement.module.split('.'))}.py"
                     found = _find_definition(bundle, path, alias.name)
-                    return None if found is None or found.decorator_list else found
+                    is_replaced = _is_assigned(_statements_of(bundle, path), alias.name)
+                    return None if found is None or found.decorator_list or is_replaced else found
     return None
+
+
+def _is_assigned(statements: list[ast.stmt], name: str) -> bool:
+    names = (node for statement in statements for node in ast.walk(statement) if isinstance(node, ast.Name))
+    return any(node.id == name and isinstance(node.ctx, ast.Store) for node in names)
 
 
 def _find_definition(bundle: CodeBundle, path: str, name: str) -> ast.FunctionDef | None:

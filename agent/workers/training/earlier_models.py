@@ -5,7 +5,7 @@ as a personal one or to copy it, and its results must not change. So this module
 
 - An optimizer steps an earlier model that has got no gradient, while the round's model has some. It gets the round's
   parameters instead, and keeps its state.
-- The code has trained an earlier model, and left the round's model as it was. The trainer then goes on with the former.
+- The code has trained an earlier model, and has not used the round's. The trainer then goes on with the former.
 
 All references are weak, and nothing is watched unless the code holds on to an earlier parameter.
 """
@@ -38,7 +38,9 @@ class EarlierModels:
         self._following: WeakSet[Optimizer] = WeakSet()
         """Optimizers that were found to be meant for the round's model."""
         self._in_use: set[int] = set()
-        """The ``id`` of each earlier parameter that has got a gradient in this round."""
+        """The ``id`` of each watched parameter that has got a gradient in this round."""
+        self._current: set[int] = set()
+        """The ``id`` of each parameter of the round's model."""
         self._gradients: dict[int, tuple[int, int]] = {}
         """By ``id``: the gradients that earlier parameters had when the round began."""
 
@@ -46,6 +48,7 @@ class EarlierModels:
     def watching(self, model: nn.Module) -> Iterator[None]:
         """Watch the job's ``train`` in this block; ``model``: the one that it gets."""
         self._in_use.clear()
+        self._current = {*map(id, model.parameters())}
         for parameter in model.parameters():  # a kept model, or a layer that the code builds only once
             self._names.pop(parameter, None)
         for optimizer in self._following:
@@ -61,7 +64,9 @@ class EarlierModels:
             self._models.append(ref(model))
 
     def find_trained(self) -> nn.Module | None:
-        """Return an earlier model that has got gradients in the last block of ``watching``."""
+        """Return an earlier model that has got gradients in the last block of ``watching``, if the round's has not."""
+        if self._in_use & self._current:
+            return None
         models = (known() for known in self._models)
         trained = (model for model in models if model is not None and self._in_use & {*map(id, model.parameters())})
         return next(trained, None)
@@ -69,7 +74,7 @@ class EarlierModels:
     def _add_hooks(self, model: nn.Module, hooks: ExitStack) -> None:
         earlier = [*self._names]
         self._gradients = {id(parameter): _mark(parameter.grad) for parameter in earlier if parameter.grad is not None}
-        for parameter in earlier:
+        for parameter in (*earlier, *model.parameters()):
             if parameter.requires_grad:
                 # FSDP computes the gradient of a shard outside of autograd, and then calls only the first kind of hook.
                 add = parameter.register_post_accumulate_grad_hook if is_sharded(parameter) else parameter.register_hook

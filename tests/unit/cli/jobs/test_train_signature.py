@@ -6,6 +6,7 @@ from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import UsageError
 
 LOOP = "def train(model, data, run): ...\n@decorated\ndef wrapped(model, data, run): ...\ndef plain(model, data): ..."
+LOOP += "\ndef bound(model, data, run): ...\nbound = partial(bound, run=1)"
 
 
 def bundle_of(folder, source, **keys):
@@ -24,6 +25,7 @@ def bundle_of(folder, source, **keys):
         ("def train(model, data, run=1): ...", {}, False),
         ("def train(model, data, run): ...", {"arguments": {"run": 1}}, False),
         ("def train(model, run): ...", {}, False),
+        ("from loop import bound as train", {}, False),
         ("from loop import wrapped as train", {}, False),
         ("from loop import train\ntrain = partial(train, run=1)", {}, False),
         ("def train(model, data): ...", {"dataset": "shared:corpus"}, False),

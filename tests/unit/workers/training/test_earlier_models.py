@@ -115,3 +115,18 @@ def test_with_epsilon_an_optimizer_follows_the_model_without_its_state():
             model(torch.ones(1)).backward()
             optimizer.step()
         assert optimizer.state[model.weight]["step"] == 1
+
+
+def test_an_earlier_model_that_only_teaches_is_not_adopted_in_a_round_that_changes_nothing(tmp_path):
+    code = """
+teacher = []
+def train(model, data, round):
+    seen.append(bool(teacher) and model is teacher[0])
+    teacher[:] = teacher or [model]
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.0 if round == 2 else 0.1)
+    (loss_of(model, *data) + loss_of(model, data[0], teacher[0](data[0]))).backward()
+    optimizer.step()
+"""
+    site = Site(tmp_path, code)
+    site.train(1, 2, 3)
+    assert site.seen == [False] * 3

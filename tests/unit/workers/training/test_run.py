@@ -106,7 +106,7 @@ def test_a_restart_keeps_the_position_and_a_repeated_round_gets_the_same_samples
     assert site.seen == whole.seen[16:32] + whole.seen[16:]
 
 
-def test_a_late_or_restarted_site_knows_the_global_step_and_that_it_has_kept_nothing(tmp_path):
+def test_a_late_or_restarted_site_knows_the_global_step_and_that_it_has_kept_nothing(tmp_path, capsys):
     code = """
 def train(model, data, run):
     kept = run.keep("rounds", list)
@@ -117,8 +117,10 @@ def train(model, data, run):
     site = Site(tmp_path, code, round_steps=2, rounds=4)
     site.train(1, 2)
     assert site.seen[1] == (False, [1, 2], [(2, 2 / 8), (3, 3 / 8)], 4, 8)
+    assert "anew" not in capsys.readouterr().out
     site.restart()
     site.train(3, step=70, rounds=5)
+    assert "round 3: this site has nothing from earlier rounds" in capsys.readouterr().out
     assert site.seen == [(True, [3], [(70, 4 / 10), (71, 5 / 10)], 72, 10)]
 
 
