@@ -404,7 +404,8 @@ def _scores(evidence: JobRecording) -> dict[int, tuple[float, float]]:
         told = [(metrics["score"], metrics["holdout"]) for metrics in known if "score" in metrics]
         if told and number > 1:
             total = sum(weight for _, weight in told)
-            scores[number - 1] = sum(score * weight for score, weight in told) / total, total
+            rows = max(weight for _, weight in told) if evidence.shards else total  # all hold out the same shared rows
+            scores[number - 1] = sum(score * weight for score, weight in told) / total, rows
     return scores
 
 

@@ -293,14 +293,14 @@ class JobWorld(Fleet):
         best = self._best_informed(set(lost))
         last = max((choice.value.progress for choice in self.evidence.chosen), default=None)
         known = best.machine.value if best is not None and best.machine is not None else None
-        if known is None or known.progress != last or known.parameters is None:
+        if best is None or known is None or known.progress != last or known.parameters is None:
             if not self.is_calm:
                 self.network.call_at(self.network.now + 0.5, self._lose_the_majority)
             return
         for n in lost:
             self._destroy(self.sites[n])
             self._revoke(self.sites[n].id)
-        self.network.call_at(self.network.now + self.rng.uniform(0.0, 10.0), lambda: self._recover(set(lost)))
+        self.network.call_at(self.network.now + self.rng.uniform(0.0, 10.0), lambda: self._recover(set(lost), best))
 
     def _best_informed(self, lost: set[int]) -> JobSite | None:
         """The site that an operator would choose: one that stays, and has the blobs that its value names."""
@@ -315,8 +315,11 @@ class JobWorld(Fleet):
         ]
         return max(found, key=lambda site: site.machine.value.progress, default=None)  # type: ignore[union-attr]
 
-    def _recover(self, lost: set[int]) -> None:
-        """Repeat the operator's recovery until it is done."""
+    def _recover(self, lost: set[int], informed: JobSite | None = None) -> None:
+        """Repeat the operator's recovery until it is done.
+
+        The operator waits while ``informed`` is down: a recovery without it would discard rounds that only it knows.
+        """
         recovered = [
             s
             for s in self.sites
@@ -325,12 +328,13 @@ class JobWorld(Fleet):
         best = self._best_informed(lost)
         if recovered:
             return
-        if best is not None:
+        is_awaited = informed is not None and informed.machine is None and not informed.is_gone
+        if best is not None and not is_awaited:
             left = tuple(s for s in self.job.committee if self.index[s] not in lost)
             others = [s.id for s in self.sites if s.id not in self.job.committee]
             members = (*left, *others)[: len(self.job.committee)]
             self.later(best, self.network.now, RecoverRegister(left, members))
-        self.network.call_at(self.network.now + 5.0, lambda: self._recover(lost))
+        self.network.call_at(self.network.now + 5.0, lambda: self._recover(lost, informed))
 
     def _cancel(self) -> None:
         """Spread the cancelled document; sites that are down or late learn of it after their next start."""
