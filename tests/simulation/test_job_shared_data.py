@@ -73,8 +73,9 @@ def test_two_hundred_sites_with_failures_use_each_sample_once_in_each_epoch():
     assert made > whole_passes(data).total(), "updates were lost, and their samples were trained on again"
 
 
-@pytest.mark.parametrize("seed", range(1, portion(300, 20) + 1))
+@pytest.mark.parametrize("seed", [*range(1, portion(300, 20) + 1), 343])
 def test_each_sample_counts_once_whatever_fails(seed):
+    """With 343, the only site that knows the last round is down when the job state is to be recovered."""
     assert live(seed, is_shared=True).broken == ()
 
 
@@ -204,3 +205,57 @@ def test_late_updates_count_with_their_own_samples():
     report = simulate(1, scenario)
     assert report.violations == []
     assert any(entry.round for _, content in chain(report.evidence)[0].values() for entry in content.entries)
+
+
+LAST_BATCH = replace(STEPS, shards=(323,), passes=1, speeds=(0.5,))
+"""One site gets all that is left for round 2, and the others have nothing to do."""
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_the_last_samples_go_to_another_site_if_theirs_stays_alive_but_stops_taking_part(seed):
+    world = World(seed, replace(CALM, rounds=ROUNDS_MAX, shared=LAST_BATCH))
+    train = world._effects.train
+
+    def drain(site, effect):
+        if effect.round == 2 and not any(other.is_idle for other in world.sites):
+            site.is_idle = True
+            world.later(site, world.network.now + 1.0, events.AttemptEnded(2, "interrupted"))
+        else:
+            train(site, effect)
+
+    world._effects.train = drain
+    assert world.samples(world.checked_rounds()) == whole_passes(LAST_BATCH)
+
+
+def test_a_shard_that_no_site_can_read_fails_a_job_with_epochs_and_is_not_skipped():
+    world = World(1, replace(CALM, rounds=ROUNDS_MAX, shared=replace(STEPS, shards=(200,) * 6, passes=1)))
+    train = world._effects.train
+
+    def read(site, effect):
+        if any(span.shard == 3 for span in effect.spans):
+            world.later(site, world.network.now + 0.1, events.AttemptEnded(effect.round, "damaged", "damaged"))
+        else:
+            train(site, effect)
+
+    world._effects.train = read
+    last = world.run().evidence.chosen[-1].value
+    assert (last.state, "gave up (damaged)" in last.reason) == ("failed", True)
+    assert last.totals.samples <= 5 * 200
+
+
+def test_the_samples_of_a_site_whose_updates_are_all_refused_go_to_the_others():
+    data = replace(STEPS, shards=(200,) * 6, passes=2)
+    world = World(1, replace(CALM, rounds=ROUNDS_MAX, shared=data))
+    hold, faulty = world._effects.hold, world.sites[1]
+
+    def spoil(site, digest, content):
+        if origin := site is faulty and world.evidence.updates.get(digest):
+            maker, round_, _, _ = origin
+            if maker == faulty.id:
+                world._effects._poisoned[round_] = digest
+        hold(site, digest, content)
+
+    world._effects.hold = spoil
+    rounds = world.checked_rounds()
+    assert world.samples(rounds) == whole_passes(data)
+    assert faulty.id not in {entry.site for content in rounds for entry in content.entries}

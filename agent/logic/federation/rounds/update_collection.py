@@ -56,7 +56,7 @@ INVITE_TIMEOUT_S = 5.0
 REMIND_S = 30.0
 """A sampled round that lacks updates asks its sites this often whether they still train.
 
-Sites that no longer train are replaced.
+Sites that no longer train are replaced. So are those that have the last samples of a shared dataset.
 """
 DECLINED_S = 600.0
 """A round that lacks updates and has no site at work asks again after this time: a site's call may have been lost."""
@@ -290,10 +290,14 @@ class Cohort:
         for site, entry in list(self.entries.items()):
             if site in self._declined and is_stuck and now - entry.asked_at > DECLINED_S:
                 del self._declined[site], self.entries[site]
-            elif entry.state == "training" and self._seats and now - entry.asked_at > REMIND_S:
+            elif entry.state == "training" and self._may_be_replaced(site) and now - entry.asked_at > REMIND_S:
                 self._ask_again(entry, now, notify)
             elif entry.state == "offered" and site not in self._refetch:
                 self._fetch(site, entry, now)  # the round had gone on without it
+
+    def _may_be_replaced(self, site: SiteId) -> bool:
+        """Whether another site could have its seat, or its samples of a shared dataset."""
+        return self._seats is not None or (bool(self.without_samples) and site not in self.without_samples)
 
     def volunteered(self, site: SiteId, now: float, notify: Callable[[SiteId], None]) -> bool:
         """Forget that ``site`` has declined; False if an earlier answer of it may still be on its way."""
