@@ -35,18 +35,24 @@ JOINS_AFTER_SHARE, KILLED_AFTER_SHARE = 0.05, 0.4  # of the job's samples
 DIFFERENCE_MAX = 0.02
 SHORT_ROWS, SHORT_ROUND_STEPS = 1200, 4
 HALT_S, HALTS_BETWEEN_SEARCHES = 0.05, 20
+SETTINGS = """
+[training]
+threads = 1        # four sites share this machine
+
+[training.shared]
+code = "signers"   # otherwise each operator approves the recipe with `atoll code approve`
+"""
 
 
 class Story:
     def __init__(self, fleet, folder, samples):
         self.fleet, self.folder, self.samples = fleet, folder, samples
-        self.settings = (HERE / "site.toml").read_text()
         self.job_id = self.watcher = None
         self.rounds_shown = 0
 
     def submit(self):
         step(f"Three sites start. The trainer of {SLOW_SITE} will be halted for half of the time")
-        first, *_ = [self.fleet.add(name, self.settings, tier="core") for name in FIRST_SITES]
+        first, *_ = [self.fleet.add(name, SETTINGS, tier="core") for name in FIRST_SITES]
         step("The corpus is shared, and the job is submitted")
         first.atoll("dataset", "push", self.folder / "corpus", "--name", "corpus")
         say(f"{first.name}$ atoll job submit job.toml")
@@ -56,7 +62,7 @@ class Story:
     def join_late(self):
         self.follow("has its first rounds", lambda job: self.share_done(job) >= JOINS_AFTER_SHARE)
         step("A fourth site joins")
-        self.fleet.add(LATE_SITE, self.settings, tier="core")
+        self.fleet.add(LATE_SITE, SETTINGS, tier="core")
         self.follow(f"counts an update of {LATE_SITE}", lambda job: LATE_SITE in samples_by_site(job))
 
     def kill_aggregator(self):

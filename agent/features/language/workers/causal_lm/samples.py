@@ -109,7 +109,11 @@ class SampleReader:
 
     def _read_file(self, file: Path) -> Iterator[Sample]:
         if file.suffix.lower() in (".txt", ".md"):
-            yield from self._read_texts([file.read_text("utf-8-sig")])
+            try:
+                text = file.read_text("utf-8-sig")
+            except UnicodeDecodeError:
+                raise CellOfWrongForm(f"{file.name} is not in UTF-8; save it in that encoding") from None
+            yield from self._read_texts([text])
         elif file.suffix.lower() == ".npy":
             tokens = torch.from_numpy(np.load(file).astype(np.int64, casting="same_kind"))
             yield from self._cut(self._checked(tokens)) if tokens.dim() == 1 else self._read_tokens(tokens)

@@ -4,6 +4,7 @@ import json
 import math
 import os
 import sys
+from pathlib import Path
 
 import peft
 import pytest
@@ -14,6 +15,8 @@ from safetensors.torch import load_file
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.drivers.training.job_files import parse_job_file
+from agent.features.language.workers.causal_lm.lora import with_lora
+from agent.features.language.workers.causal_lm.recipe import Recipe
 from agent.foundation.ids import Digest, JobId
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
@@ -149,6 +152,20 @@ def test_bfloat16_rounds_the_loss_but_not_the_weights(start, tmp_path, table):
 def test_mistakes_show_before_the_first_round(start, table, told):
     with pytest.raises(AttemptFailed, match=told):
         start(table)
+
+
+def test_the_default_rate_warms_up_for_a_twentieth_of_the_job_or_1000_steps(start):
+    start({})
+    recipe = Recipe(json.loads(Path("settings.json").read_bytes()))
+    shares = [recipe.rate_share(step, progress) for step, progress in [(9, 0.025), (499, 0.0), (200, 0.5), (400, 1.0)]]
+    assert shares == pytest.approx([0.5, 0.5, 0.55, 0.1], abs=0.001)
+
+
+def test_only_the_named_layers_get_an_adapter(tmp_path):
+    base = transformers.AutoModelForCausalLM.from_pretrained(tiny_base(tmp_path, "llama"), dtype=torch.bfloat16)
+    model = with_lora(base, {"lora_rank": 2, "lora_alpha": None, "lora_dropout": 0.0, "lora_targets": ["v_proj"]})
+    trained = [(name.split(".")[-4], weight.dtype) for name, weight in model.named_parameters() if weight.requires_grad]
+    assert trained == [("v_proj", torch.float32)] * 2
 
 
 def test_code_in_the_base_does_not_run(start, tmp_path):
