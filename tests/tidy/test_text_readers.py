@@ -39,6 +39,8 @@ They or their callers decode it with ``decode_text``, ``plain_pem`` or ``encodin
 """
 MACHINES = {
     "cli/models/hugging_face/resumable_download.py": {"_fetch_blob"},  # its own download
+    "features/language/workers/causal_lm/recipe.py": {"Recipe._read_config"},  # the submission has checked it
+    "features/language/workers/causal_lm/samples.py": {"SampleReader._read_file"},  # it cannot import Atoll
     "workers/data/local_data.py": {"_persons_of_files"},  # the learning worker
     "cli/doctor/machine.py": {"_seccomp"},  # from here on: the kernel
     "cli/shared/standard_streams.py": {"_null"},
