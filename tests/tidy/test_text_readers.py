@@ -196,6 +196,7 @@ MACHINES = {
     "features/streams/workers/sources/decoder.py": {"_decode_video", "main"},
     "workers/data/idx_images.py": {"_read"},
     "workers/data/workbook.py": {"read_workbook"},
+    "workers/data/shared_tables.py": {"SharedTables.__init__", "SharedTables._reader"},
     "features/learning/drivers/sample_store.py": {"SampleStore.drafts", "copy_database"},
     "drivers/training/new_row_counts.py": {"_with_origin"},
     "drivers/training/row_files.py": {"RowFiles.opened"},
