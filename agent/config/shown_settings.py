@@ -36,6 +36,12 @@ def _is_hidden(entry: Field[Any], value: Any) -> bool:
     return bool(value) and (is_secret or declaration_of(entry).is_private)
 
 
+def _shown_key(entry: Field[Any], value: Any) -> Any:
+    if value is None:
+        return declaration_of(entry).least
+    return HIDDEN if _is_hidden(entry, value) else _shown(value)
+
+
 def _shown(value: Any) -> Any:
     match value:
         case None | bool() | int() | float():
@@ -45,9 +51,6 @@ def _shown(value: Any) -> Any:
         case tuple() | list() | frozenset():
             return [_shown(child) for child in value]
         case _ if is_dataclass(value):
-            return {
-                entry.name: HIDDEN if _is_hidden(entry, one := getattr(value, entry.name)) else _shown(one)
-                for entry in fields(value)
-            }
+            return {entry.name: _shown_key(entry, getattr(value, entry.name)) for entry in fields(value)}
         case _:
             return redacted(str(value))

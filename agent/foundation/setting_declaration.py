@@ -51,6 +51,7 @@ class Declaration(NamedTuple):
     holds_secret: Callable[[Any], bool] | None = None
     is_private: bool = False
     is_source: bool = False
+    least: float | None = None
 
 
 def setting(
@@ -64,6 +65,7 @@ def setting(
     holds_secret: Callable[[Any], bool] | None = None,
     is_private: bool = False,
     is_source: bool = False,
+    least: float | None = None,
 ) -> T:
     """Declare a key. Its annotation validates it, and the docstring below it is its text for operators.
 
@@ -78,8 +80,10 @@ def setting(
         holds_secret: finds the values that no document may have, as every member can read the catalog.
         is_private: admins at other sites and support bundles do not get the value.
         is_source: the text is a path if it begins with a slash, and otherwise the address of a camera or sensor.
+        least: for a limit that the site derives if it is None: the lowest result, which is shown in place of None.
     """
-    declared = Declaration(set_by, is_live, stricter, harmless, example, holds_secret, is_private, is_source)
+    example = example if least is None else least
+    declared = Declaration(set_by, is_live, stricter, harmless, example, holds_secret, is_private, is_source, least)
     initial: dict[str, Any] = {"default_factory": dict} if default == {} else {"default": default}
     return cast("T", field(**initial, repr=holds_secret is None, metadata={Declaration: declared}))
 

@@ -110,6 +110,10 @@ class SimulatedContext:
         """Virtual time."""
         return now + self._site.wall_offset_s
 
+    def is_too_large(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
+        """Never: all simulated sites run this release."""
+        return False
+
     def is_older(self, site: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
         """Never: all simulated sites run this release."""
         return False

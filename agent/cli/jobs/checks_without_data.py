@@ -3,6 +3,7 @@
 The job's code runs once, in the same sandbox as at a site.
 """
 
+import sys
 import tempfile
 from dataclasses import replace
 from pathlib import Path
@@ -23,6 +24,7 @@ from agent.logic.bundles.missing_packages import lacking
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.serving.named.model_names import ModelNames
 from agent.logic.training.code_report_filter import NO_EXAMPLE_HERE
+from agent.logic.training.onnx_size import warn_of_onnx_size
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.data_report import COLUMNS_MAX, NAME_CHARS_MAX
 
@@ -116,7 +118,10 @@ async def _build(spec: JobSpec, code: CodeBundle, files: JobFiles, folder: Path)
     job = spec.with_code(digest).job(identifier=JobId("site-1"), committee=())
     trainers = Trainers(jobs_dir=folder)
     try:
-        kind = (await trainers.build(job, files)).kind
+        built = await trainers.build(job, files)
+        kind = built.kind
+        if spec.publish and not (spec.publish_as or kind) and (warning := warn_of_onnx_size(built.size)):
+            print(f"atoll: {warning}", file=sys.stderr)
         if spec.publish and not (kind or code.has_predict) and "example" in words(code):
             try:
                 await trainers.export(job, await trainers.initialise(job, None, files), None, files)

@@ -12,10 +12,12 @@ from agent.logic.bundles.process_limits import PROCESSES_MAX, RANKS_MAX
 
 MEMORY_MIB_LEAST = 4000
 """Of own code without ``memory_mib``."""
+UPDATE_MIB_LEAST = 200
+"""Without ``update_mib``; all that a job may take from a private dataset in one file."""
 
 
-def _is_lower_or_set(old: int | None, new: int | None) -> bool:
-    return new is not None and (old is None or new < old)
+def _lets_less_leave(old: int | None, new: int | None) -> bool:
+    return is_lower(old or UPDATE_MIB_LEAST, new or UPDATE_MIB_LEAST)
 
 
 class CodeSection(Struct):
@@ -24,22 +26,25 @@ class CodeSection(Struct):
     The first four follow the model and the machine unless you set them, see docs/train/large-jobs.md.
     """
 
-    minutes: Annotated[float | None, Between(0.1, 10_000)] = setting(None, ANY_ADMIN, is_live=True, example=60.0)
+    minutes: Annotated[float | None, Between(0.1, 10_000)] = setting(None, ANY_ADMIN, is_live=True, least=60.0)
     """Timeout of one request, such as the local training of a round, minutes. Without it: 60, and more for a model of
     over 50 million parameters."""
 
-    memory_mib: Annotated[int | None, AtLeast(200, high=1 << 24)] = setting(None, ANY_ADMIN, is_live=True, example=4000)
-    """Memory, MiB. PyTorch takes 180 of it. Without it: three quarters of the machine's, but at least 4,000."""
+    memory_mib: Annotated[int | None, AtLeast(200, high=1 << 24)] = setting(
+        None, ANY_ADMIN, is_live=True, least=MEMORY_MIB_LEAST
+    )
+    """Memory, MiB. PyTorch takes 180 of it. Without it: 4,000, and up to three quarters of the machine's while it has
+    memory to spare."""
 
-    disk_mib: Annotated[int | None, AtLeast(1, high=1 << 24)] = setting(None, ANY_ADMIN, is_live=True, example=500)
+    disk_mib: Annotated[int | None, AtLeast(1, high=1 << 24)] = setting(None, ANY_ADMIN, is_live=True, least=500)
     """How much the code may write during a request and leave in its work directory, MiB. Without it: 500, plus twelve
     times the trained parameters as far as the disk has room."""
 
     update_mib: Annotated[int | None, Between(1, 1 << 18)] = setting(
-        None, DELEGATED, is_live=True, stricter=_is_lower_or_set, example=200
+        None, DELEGATED, is_live=True, stricter=_lets_less_leave, least=UPDATE_MIB_LEAST
     )
-    """Size of one file, such as the parameters that leave the site, MiB. Without it: 200, plus four times the trained
-    parameters."""
+    """Size of one file, such as the parameters that leave the site, MiB. Without it: 200, and for a job on a shared
+    dataset four times the trained parameters more."""
 
     log_mib: Annotated[int, Between(1, 1024)] = setting(10, ANY_ADMIN, is_live=True)
     """How much the code may print during a request, MiB; see `atoll job logs`."""

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Coroutine, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -64,7 +64,7 @@ from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.logic.training.code_report_filter import COLUMN_UNCLEAR
 from agent.logic.training.egress_policy import full_text
 from agent.logic.training.round_assignment import RoundAssignment
-from agent.logic.training.safetensors_header import HEAD_BYTES_MAX
+from agent.logic.training.safetensors_header import HEAD_BYTES_MAX, OLDER_FILE_BYTES_MAX
 from agent.logic.training.shard_selection import shared_data_of
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
@@ -391,7 +391,7 @@ class EffectRunner:
             if not pause.expired():
                 self._feed(BlobFailed(effect.digest, str(error)))
         else:
-            self._feed(BlobStored(effect.digest))
+            self._tell_stored(effect.digest)
         finally:
             arrival.cancel()
             self._fetches.pop(pause, None)
@@ -789,7 +789,13 @@ class EffectRunner:
         """
         self._blobs.retain(blobs)
         for blob in blobs:
-            self._feed(BlobStored(blob))
+            self._tell_stored(blob)
+
+    def _tell_stored(self, blob: Digest) -> None:
+        is_large = False
+        with suppress(AtollError, OSError):  # its reader reports that it is gone
+            is_large = self._blobs.size(blob) > OLDER_FILE_BYTES_MAX
+        self._feed(BlobStored(blob, is_large))
 
     # --- watchers --------------------------------------------------------------------------------
     def watch_jobs(self, changed: Callable[[], object]) -> Callable[[], None]:

@@ -478,7 +478,7 @@ class AdminJobs:
                 )
             job = replace(job, trees=replace(job.trees, has_fine_bins=False))
         if job.code or job.base or job.start:
-            job = replace(job, origin=self._site.me, start_job=start_job, ties_once=may_tie_once(self._site, job))
+            job = replace(job, origin=self._site.me, start_job=start_job, ties_once=may_tie_once(job))
         return spec.dated(replace(job, shared_data=shared_data), wall_s())
 
     def _with_older_trees(self, job: Job) -> list[SiteId]:

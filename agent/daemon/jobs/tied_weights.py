@@ -11,21 +11,17 @@ from agent.drivers.model_files.safetensors_files import read_header
 from agent.drivers.model_files.untied_parameters import untied
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest
-from agent.logic.site.site import Site
-from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job
 
 
-def may_tie_once(site: Site, job: Job) -> bool:
+def may_tie_once(job: Job) -> bool:
     """Return ``Job.ties_once`` for a new job.
 
+    Older sites cannot train such a job, and one may join at any time: so it must be a job that they never take part in.
     Clipping, noise and the robust rules measure the whole update, so their results would change.
     """
-    if not job.code or job.privacy.epsilon or job.privacy.secure_sum or job.robust_rule:
-        return False
-    # A site that is offline or stopped may come back.
-    members = (member for member in site.swim.members().values() if not site.identities.is_gone(member.site))
-    return job.is_split or all(supports(member.record, Capability.SPLITS_JOBS) for member in members)
+    measures_update = job.privacy.epsilon or job.privacy.secure_sum or job.robust_rule
+    return bool(job.code) and job.is_split and not measures_update
 
 
 async def store_untied(blobs: BlobStore, parameters: Digest) -> Digest:

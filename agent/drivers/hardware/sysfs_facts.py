@@ -150,6 +150,18 @@ def usable_memory_bytes(root: Path = Path("/")) -> int:
     return min(machine, limit or machine)
 
 
+def available_memory_bytes(root: Path = Path("/")) -> int | None:
+    """Return how much of ``usable_memory_bytes`` is free or holds only cached files; None if that is not known."""
+    machine = re.search(r"^MemAvailable: +(\d+) kB", text_of(root / "proc/meminfo") or "", re.MULTILINE)
+    if machine is None:
+        return None
+    available, group = int(machine[1]) << 10, memory_cgroup(root)
+    if group is None or not (limit := number(group / "memory.max")):
+        return available
+    held = re.findall(r"^(?:anon|shmem) (\d+)", text_of(group / "memory.stat") or "", re.MULTILINE)
+    return min(available, limit - sum(map(int, held)))
+
+
 def _cgroup(root: Path) -> Iterator[Fact]:
     """Limits of the own control group: a quota of 200 % is two usable cores."""
     if (group := own_cgroup(root)) is None:

@@ -6,11 +6,13 @@ memory, the work folder and the log. All of it is read from ``/proc/PID`` (proc(
 
 import asyncio
 import os
+import shutil
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from agent.drivers.hardware.sysfs_facts import available_memory_bytes, usable_memory_bytes
 from agent.drivers.processes.hang_detection import stat_fields
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.library_threads import expected_threads
@@ -33,6 +35,10 @@ SPARE_CPU_S = 5.0
 """CPU time beyond that of the allowed threads, for loading and other short work."""
 FIRST_CPU_S = 60.0
 """CPU time that a first round of own training is expected to take, for the progress that is shown."""
+MEMORY_RESERVE_SHARE = 0.1
+"""Of the machine's memory; twice the share below which the site unloads the models that it serves."""
+DISK_RESERVE_BYTES = 4 << 30
+"""What eight jobs can write between two checks."""
 
 
 class CodeLimits(Struct):
@@ -53,6 +59,10 @@ class CodeLimits(Struct):
     """Processes that train one model together and share these limits."""
     derived: frozenset[str] = frozenset()
     """The settings that the operator has not set. Their limits here are the least (``model_limits``)."""
+    assured_memory_bytes: int | None = None
+    assured_disk_bytes: int | None = None
+    """Of a derived limit, the code gets more than this only while the machine keeps its reserve, because other jobs and
+    served models need room too. None: the whole limit is assured."""
     may_use_nccl: bool = False
     may_compile: bool = False
     """The code may start programs, which share these limits too."""
@@ -137,6 +147,8 @@ class CodeWatch:
                 "memory_mib",
             ),
             (disk_bytes > limits.disk_bytes, f"it wrote more than {limits.disk_bytes >> 20} MiB", "disk_mib"),
+            (self._takes_memory_reserve(use), "it took memory that the machine cannot spare now", "memory_mib"),
+            (self._takes_disk_reserve(use), "it took disk space that the machine cannot spare now", "disk_mib"),
             (use.files > limits.files_max, f"it has made more than {limits.files_max} files", ""),
             (
                 use.log_bytes - first.log_bytes > limits.log_bytes,
@@ -154,6 +166,22 @@ class CodeWatch:
             if is_exceeded:
                 return text + (f"; the limit is [training.code] {setting}" if setting else "")
         return ""
+
+    def _takes_memory_reserve(self, use: _Use) -> bool:
+        assured = self._limits.assured_memory_bytes
+        if assured is None or use.memory_bytes <= assured:
+            return False
+        is_short = (available_memory_bytes() or 0) < MEMORY_RESERVE_SHARE * usable_memory_bytes()
+        return is_short and self._measure_own_memory() > assured
+
+    def _measure_own_memory(self) -> int:
+        return sum(_share_of_memory(Path(f"/proc/{pid}")) for pid in self._pids) + self._children_bytes
+
+    def _takes_disk_reserve(self, use: _Use) -> bool:
+        assured = self._limits.assured_disk_bytes
+        if assured is None or use.files_bytes <= assured:
+            return False
+        return shutil.disk_usage(self._folder).free < DISK_RESERVE_BYTES
 
     def _look(self) -> _Use:
         ticks = threads = memory = written = 0

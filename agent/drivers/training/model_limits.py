@@ -1,7 +1,8 @@
 """Derives the limits that a site's operator has not set from the site and the model, and refuses what cannot fit.
 
 The job's code reports its model's size. That is safe, because its author could as well build so large a model, and the
-site's memory and disk bound both.
+site's memory and disk bound both. What is derived beyond the least limits is only lent (``CodeLimits``). The limit of
+files bounds what a job can take from a private dataset, so only the operator can raise it there.
 
 A job is refused only for what it surely needs. So no job is refused that releases up to 0.5 could run: they held a
 float32 copy of all trained values beside the model.
@@ -10,7 +11,7 @@ float32 copy of all trained values beside the model.
 from dataclasses import replace
 from typing import Final
 
-from agent.drivers.training.code_resource_monitor import CodeLimits
+from agent.drivers.training.code_resource_monitor import DISK_RESERVE_BYTES, CodeLimits
 from agent.foundation.disk_space import format_bytes
 from agent.logic.training.safetensors_header import OLDER_FILE_BYTES_MAX
 from agent.logic.training.trainer_messages import AttemptFailed, ModelSize
@@ -24,8 +25,6 @@ VALUES_MAX: Final = 16_000_000_000
 """The state of a job has up to three times as many values (Adam and control variates), and is one blob."""
 MEMORY_SHARE: Final = 0.75
 """The rest is for the agent, the models that it serves, and the page cache."""
-DISK_SHARE: Final = 0.9
-"""Of the free space."""
 FILE_COPIES: Final = 4
 """Copies of the parameters in one file: a checkpoint has the model, Adam's two moments, and perhaps a master copy."""
 DISK_COPIES: Final = 12
@@ -38,11 +37,14 @@ BASE_MAPPINGS: Final = 3
 """A model is allocated before it is mapped, and one may be built while another is kept."""
 
 
-def at_site(limits: CodeLimits, memory_bytes: int) -> CodeLimits:
+def at_site(limits: CodeLimits, memory_bytes: int, *, has_private_data: bool) -> CodeLimits:
     """Return the limits of a trainer that starts at a site with this much memory."""
+    if has_private_data:
+        limits = replace(limits, derived=limits.derived - {"update_mib"})
     if "memory_mib" not in limits.derived:
         return limits
-    return replace(limits, memory_bytes=max(limits.memory_bytes, int(MEMORY_SHARE * memory_bytes)))
+    granted = max(limits.memory_bytes, int(MEMORY_SHARE * memory_bytes))
+    return replace(limits, memory_bytes=granted, assured_memory_bytes=limits.memory_bytes)
 
 
 def for_model(limits: CodeLimits, size: ModelSize, base_bytes: int, free_bytes: int, round_s: float) -> CodeLimits:
@@ -52,8 +54,8 @@ def for_model(limits: CodeLimits, size: ModelSize, base_bytes: int, free_bytes: 
         request_s = limits.request_s * max(1.0, (one + base_bytes) / BYTES_PER_REQUEST_S)
         limits = replace(limits, request_s=min(request_s, REQUEST_S_MAX) + round_s)
     if "disk_mib" in limits.derived:
-        disk_bytes = min(limits.disk_bytes + DISK_COPIES * one, int(DISK_SHARE * free_bytes))
-        limits = replace(limits, disk_bytes=max(limits.disk_bytes, disk_bytes))
+        disk_bytes = min(limits.disk_bytes + DISK_COPIES * one, free_bytes - DISK_RESERVE_BYTES)
+        limits = replace(limits, disk_bytes=max(limits.disk_bytes, disk_bytes), assured_disk_bytes=limits.disk_bytes)
     if "update_mib" in limits.derived:
         limits = replace(limits, update_bytes=limits.update_bytes + FILE_COPIES * one)
     return limits
@@ -113,7 +115,8 @@ class SiteRoom:
         for setting, limit in (("update_mib", limits.update_bytes), ("disk_mib", limits.disk_bytes)):
             if setting not in limits.derived and needed > limit:
                 raise _too_small(f"{what}, and the site allows {format_bytes(limit)}; raise [training.code] {setting}")
-        if needed > free_bytes:  # not final: a site whose disk is full tries again by itself
+        if needed > min(free_bytes, max(limits.assured_disk_bytes or needed, free_bytes - DISK_RESERVE_BYTES)):
+            # Not final: a site whose disk is full tries again by itself.
             what = f"{what}, and {format_bytes(free_bytes)} are free at the site; free disk space"
             raise AttemptFailed(what, summary=what, cause="site")
 
@@ -123,6 +126,16 @@ class SiteRoom:
             raise _too_small(
                 f"{what} at least {_bytes(needed)} of memory, and {granted}; {self._memory_fix}, or {other_fix}"
             )
+
+
+def check_gpus(size: ModelSize, gpu_bytes: int) -> None:
+    """Raise ``AttemptFailed`` if the parameters and their gradients exceed ``LoadReply.gpu_bytes``."""
+    if gpu_bytes and size.training_bytes > gpu_bytes:
+        raise _too_small(
+            f"{_count(size.values)} parameters and the gradients of {_count(size.trained_values)} take at least"
+            f" {_bytes(size.training_bytes)} of GPU memory, and the job can use {_bytes(gpu_bytes)} at the site;"
+            " train an adapter, or shard the model over more processes"
+        )
 
 
 def check_can_travel(size: ModelSize) -> None:

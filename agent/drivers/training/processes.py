@@ -36,6 +36,7 @@ from agent.drivers.training.model_limits import (
     SiteRoom,
     address_limit,
     at_site,
+    check_gpus,
     file_size_limit,
 )
 from agent.drivers.training.privacy_filter_process import PrivacyFilter
@@ -303,7 +304,7 @@ class Trainers:
             # The share must change, or the aggregator takes the site for hung. The cache ends a fetch that stalls.
             report(TrainProgress(share_done(after_s / FIRST_CPU_S), 1, is_guess=True, is_fetching=True))
 
-        values = 0 if code is None else await asyncio.to_thread(self._check_parameters, base)
+        values = 0 if code is None else await asyncio.to_thread(self._check_parameters, job, base)
         shards = shards_of(assigned.spans)
         async with self._warm_trainer(job, data, code, make_plan, shards, report_wait) as trainer:
             if waited_s:
@@ -349,11 +350,11 @@ class Trainers:
         """Whether the model is in this machine's memory, and not in that of a GPU or of other hosts."""
         return not (self._has_gpu or self._launcher)
 
-    def _check_parameters(self, parameters: Path) -> int:
+    def _check_parameters(self, job: Job, parameters: Path) -> int:
         """Refuse parameters for which no trainer needs to be started; return the number of their values."""
         values = _count_values(parameters)
         if self._trains_in_memory:
-            self._room(self._site_limits()).check_values(values)
+            self._room(self._site_limits(job)).check_values(values)
         return values
 
     def _check_room(self, job: Job, trainer: JobTrainer, values: int) -> None:
@@ -361,6 +362,8 @@ class Trainers:
         room.check_files(values, trainer.free_bytes())
         if self._trains_in_memory and not job.evaluate_only:
             room.check_training(trainer.loaded.size)
+        if self._launcher is None and not job.evaluate_only:
+            check_gpus(trainer.loaded.size, trainer.loaded.gpu_bytes)
 
     async def _train(
         self,
@@ -783,7 +786,7 @@ class Trainers:
             self._uses += 1
             slot.used = self._uses
             try:
-                trainer = await self._trainer(slot, job, readable, await self._own_code(code))
+                trainer = await self._trainer(slot, job, readable, await self._own_code(job, code))
                 is_loaded = not job.privacy.is_enforced
                 await trainer.prepare(
                     job, self._secret, is_loaded=is_loaded, before_use=before_use, find_alarms=self.find_alarms
@@ -884,7 +887,7 @@ class Trainers:
             if data is not None and data.is_shared:
                 async with self.shard_folders.filled(job, data) as readable:
                     data = readable  # the shards for validation stay
-            own = await self._own_code(code)
+            own = await self._own_code(job, code)
             if own is not None:
                 own = replace(own, limits=own.limits.with_model(own.base_bytes))
             trainer = await self._start(job, data, own, folder, is_alone=True)
@@ -904,17 +907,18 @@ class Trainers:
             self._single_use.pop(worker, None)
             await worker.end()
 
-    def _site_limits(self) -> CodeLimits:
-        return at_site(self._code_limits, usable_memory_bytes())
+    def _site_limits(self, job: Job) -> CodeLimits:
+        has_private_data = self._is_at_site and not job.shared_name
+        return at_site(self._code_limits, usable_memory_bytes(), has_private_data=has_private_data)
 
     def _room(self, limits: CodeLimits) -> SiteRoom:
         return SiteRoom(limits, self._memory_bytes)
 
-    async def _own_code(self, files: JobFiles | None) -> OwnCode | None:
+    async def _own_code(self, job: Job, files: JobFiles | None) -> OwnCode | None:
         if files is None:
             return None
         try:
-            code = await asyncio.to_thread(lambda: read_code(files, self._site_limits(), self._threads))
+            code = await asyncio.to_thread(lambda: read_code(files, self._site_limits(job), self._threads))
         except (OSError, Malformed) as error:
             raise AttemptFailed("the job's code cannot be read", why=str(error)) from None
         return replace(code, packages=await self._packages.folder(code.bundle, files.wheels))

@@ -47,6 +47,7 @@ from agent.logic.federation.job_spec_update_keys import (
     is_update_bits,
     problems_of_updates,
 )
+from agent.logic.federation.rounds.deadline import ROUND_TIMEOUT_S
 from agent.logic.training.column_lists import Columns
 from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.wire import messagepack_codec
@@ -68,7 +69,6 @@ OUTER_RATES = {"adam": 0.02, "yogi": 0.02}
 Adam and Yogi divide each parameter's step by its usual length, so that what is left is about the rate itself. Reddi et
 al. 2021 (appendix D) find the best between 0.01 and 0.1.
 """
-ROUND_TIMEOUT_S = 120.0
 ROUND_TIMEOUTS_MAX = 4
 """Training is ended after so many times ``round_timeout_s``, as its author expects rounds of about that length."""
 BEGIN_WITHIN_DAYS = 7.0

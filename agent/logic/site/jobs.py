@@ -147,6 +147,8 @@ class SiteJobContext:
         self.notice_refusal: Callable[[Job], str] = lambda _: ""
         """Why a job waits so that the operator can stop it; set by the feature ``privacy``."""
         self._no_room: dict[Digest, str] = {}
+        self._large: set[Digest] = set()
+        """The held blobs that release 0.5 could not read as parameters."""
         """Why files that were submitted with jobs did not fit here, with the figures."""
         self.is_behind = False
         """True while the catalog may have stricter settings than this site runs with."""
@@ -187,6 +189,10 @@ class SiteJobContext:
     def is_arriving(self, digest: Digest) -> bool:
         """See ``JobContext``."""
         return digest in self._arriving
+
+    def note_large(self, digest: Digest) -> None:
+        """Remember a blob that ``BlobStored.is_large``, and forget those that are gone."""
+        self._large = {digest, *filter(self.is_held, self._large)}
 
     def fetch_failed(self, digest: Digest, reason: str) -> None:
         """Remember if a job's file found no room, and forget the files of jobs that are gone."""
@@ -366,7 +372,7 @@ class SiteJobContext:
 
         False for unknown sites.
         """
-        if job.is_protected and self.is_older(site):
+        if (job.is_protected and self.is_older(site)) or self.is_too_large(job, site):
             return False
         member = self._swim.members().get(site)
         is_unreadable = job.repeat or job.privacy.group_column or job.is_split
@@ -401,6 +407,14 @@ class SiteJobContext:
     def _can_check_signature(self, record: SiteRecord, job: Job) -> bool:
         is_publishers = self._catalog.needs_of(Key("job", job.id)) >= Capability.PUBLISHERS
         return not is_publishers or supports(record, Capability.PUBLISHERS)
+
+    def is_too_large(self, job: Job, site: SiteId) -> bool:
+        """See ``JobContext``."""
+        machine = self.machines.get(job.id) if self._large else None
+        if machine is None or machine.value is None or machine.value.parameters not in self._large:
+            return False
+        member = self._swim.members().get(site)
+        return member is not None and not supports(member.record, Capability.SPLITS_JOBS)
 
     def is_older(self, site: SiteId) -> bool:
         """See ``JobContext``."""

@@ -404,7 +404,9 @@ class Site:
                 self._members.learn_trust(entries, None, now)
             case BlobArriving(digest):
                 self.arriving.add(digest)
-            case BlobStored(digest):
+            case BlobStored(digest, is_large):
+                if is_large:
+                    self._job_context.note_large(digest)
                 self.arriving.discard(digest)
                 self.blob_retention.stored(digest, now)
                 self.dataset_blobs.stored(digest)

@@ -400,6 +400,12 @@ class ModelSize(Struct):
     trained_values: Counter = 0
     trained_bytes: Counter = 0
     """In the model's own types."""
+    frozen_bytes: Counter = 0
+
+    @property
+    def training_bytes(self) -> int:
+        """The memory of all parameters, and of the gradients of those that are trained."""
+        return self.frozen_bytes + 2 * self.trained_bytes
 
 
 class LoadReply(Struct):
@@ -410,6 +416,8 @@ class LoadReply(Struct):
     kind: PublishedKind = ""
     """The kind of model that such a folder is published as."""
     size: ModelSize = ModelSize()
+    gpu_bytes: Counter = 0
+    """The memory of the GPUs that share one copy of the model; 0 if it may as well train on the CPU."""
 
 
 class UseReply(Struct):

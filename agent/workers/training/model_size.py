@@ -2,8 +2,10 @@
 
 from collections.abc import Sequence
 
+import torch
 from torch import Tensor, nn
 
+from agent.foundation.disk_space import format_bytes
 from agent.logic.training.trainer_messages import ModelSize
 from agent.workers.training.state_dicts import is_shared
 
@@ -24,4 +26,22 @@ def size_of_model(model: nn.Module, share: Sequence[str], *, ties_once: bool) ->
         shared_values=shared_values,
         trained_values=sum(parameter.numel() for parameter in trained),
         trained_bytes=sum(parameter.numel() * parameter.element_size() for parameter in trained),
+        frozen_bytes=sum(
+            parameter.numel() * parameter.element_size() for parameter in parameters if not parameter.requires_grad
+        ),
     )
+
+
+def measure_gpus(size: ModelSize, processes: int, *, takes_run: bool, has_own_train: bool) -> int:
+    """Return ``LoadReply.gpu_bytes``. Code that places its model itself only gets a warning, as it may offload it."""
+    if not torch.cuda.is_available():
+        return 0
+    total: int = torch.cuda.get_device_properties(torch.cuda.current_device()).total_memory
+    if takes_run:
+        return processes * total  # ``run.parallelize`` may shard it
+    if not has_own_train:
+        return total
+    if size.training_bytes > processes * total:
+        needed, present = format_bytes(size.training_bytes), format_bytes(processes * total)
+        print(f"warning: parameters and gradients take {needed}, and the job's GPUs here have {present}")  # noqa: T201 - into the job's log
+    return 0

@@ -33,7 +33,7 @@ class RoundUpdate:
 
     def is_unchanged(self, model: nn.Module) -> bool:
         """Whether the model still has the round's parameters."""
-        before, now = self._start.tensors, update_of(model, self._start, self._share).tensors
+        before, now = self._start.tensors, update_of(model, self._start, self._share, self._start).tensors
         return all(name in before and np.array_equal(now[name], before[name]) for name in now)
 
     def write(self, model: nn.Module, steps: int, path: Path | None) -> None:
@@ -43,13 +43,15 @@ class RoundUpdate:
             Malformed: training has diverged.
         """
         start = self._start
+        # Older sites keep no master copy, and all sites of a job must compute the same.
+        master = start if self._job.is_split else None
         personal = personal_of(model, start.label, self._share)
         check_finite(personal)
         with nullcontext() if path is None else path.open("wb") as file:
             if self.correction is None:
-                write_state(trained_state(model, start, self._share), start.label, file, start)
+                write_state(trained_state(model, start, self._share), start.label, file, master)
             else:
-                update = update_of(model, start, self._share)
+                update = update_of(model, start, self._share, master)
                 check_finite(update)
                 controls = self.correction.after(start, update, steps, self._job.learning_rate)
                 if file is not None:

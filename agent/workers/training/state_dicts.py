@@ -3,8 +3,8 @@
 All tensors travel as float32 and return in their own type, because a mean is computed from them: also counters of
 BatchNorm, masks, and half precision. Integers are rounded after the mean.
 
-For a tensor in half precision, the round's parameters are its master copy (Micikevicius et al. 2018). The model gets
-them rounded, and its update is the master copy plus what training has changed. Otherwise each round would round away
+For a tensor in half precision, the round's parameters can be its master copy (Micikevicius et al. 2018). The model gets
+them rounded, and its update is the master copy plus what training has changed. Without it, each round rounds away
 the steps of the mean and of the outer optimizer that are smaller than half a unit in the last place.
 
 All processes must read a sharded model together, and only the first gets the values of its sharded tensors.
@@ -61,11 +61,11 @@ def shared_state(model: nn.Module, share: Sequence[str], *, ties_once: bool = Fa
 
 
 def write_state(
-    state: Mapping[str, Tensor], label: str, file: BinaryIO | None, start: Parameters | None = None
+    state: Mapping[str, Tensor], label: str, file: BinaryIO | None, master: Parameters | None = None
 ) -> None:
     """Write ``shared_state`` as parameters, a piece at a time; without a file, only check it.
 
-    ``start``: the parameters from which the model was trained.
+    ``master``: the parameters from which the model was trained, if they are its master copy.
 
     Raises:
         AttemptFailed: as ``parameters_of``.
@@ -76,7 +76,7 @@ def write_state(
     for name in sorted(state):
         if (whole := gather(state[name])) is None:
             continue
-        for piece in _pieces(name, whole, start):
+        for piece in _pieces(name, whole, master):
             check_finite(Parameters(label, {name: piece}))
             if file is not None:
                 file.write(piece.data)
@@ -87,23 +87,25 @@ def trained_state(model: nn.Module, start: Parameters, share: Sequence[str]) -> 
     return shared_state(model, share, ties_once=any(TIED in name for name in start.tensors))
 
 
-def update_of(model: nn.Module, start: Parameters, share: Sequence[str]) -> Parameters:
+def update_of(
+    model: nn.Module, start: Parameters, share: Sequence[str], master: Parameters | None = None
+) -> Parameters:
     """Return in memory what ``write_state`` writes of a model that was trained from ``start``."""
     tensors = {
-        name: np.concatenate([*_pieces(name, whole, start)]).reshape(tensor.shape)
+        name: np.concatenate([*_pieces(name, whole, master)]).reshape(tensor.shape)
         for name, tensor in trained_state(model, start, share).items()
         if (whole := gather(tensor)) is not None
     }
     return Parameters(start.label, tensors)
 
 
-def _pieces(name: str, tensor: Tensor, start: Parameters | None) -> Iterator[Floats]:
+def _pieces(name: str, tensor: Tensor, master: Parameters | None) -> Iterator[Floats]:
     pieces = torch.split(tensor.detach().reshape(-1), PIECE_VALUES)
-    master = start.tensors.get(name) if start is not None and tensor.dtype in HALF_TYPES else None
-    if master is None or master.shape != tensor.shape:  # the control process refuses another layout
+    exact = master.tensors.get(name) if master is not None and tensor.dtype in HALF_TYPES else None
+    if exact is None or exact.shape != tensor.shape:  # the control process refuses another layout
         yield from (_as_float32(name, piece) for piece in pieces)
         return
-    for piece, before in zip(pieces, torch.split(_view(master).reshape(-1), PIECE_VALUES), strict=True):
+    for piece, before in zip(pieces, torch.split(_view(exact).reshape(-1), PIECE_VALUES), strict=True):
         change = piece.cpu().float() - before.to(tensor.dtype).float()
         yield (before + change).numpy()
 

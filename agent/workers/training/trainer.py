@@ -40,6 +40,7 @@ from agent.logic.training.code_report_filter import (
     NOT_RUN,
     ROWS_TOGETHER,
 )
+from agent.logic.training.onnx_size import warn_of_onnx_size
 from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.logic.training.safetensors_header import parse_tensor_file
 from agent.logic.training.trainer_messages import (
@@ -105,7 +106,7 @@ from agent.workers.training.kept_model import KeptModel
 from agent.workers.training.load_check import check_load
 from agent.workers.training.local_rounds import Attempt, LocalRounds, Outcome
 from agent.workers.training.metrics_validation import compared, differing, results
-from agent.workers.training.model_size import size_of_model
+from agent.workers.training.model_size import measure_gpus, size_of_model
 from agent.workers.training.moved_classes import move_classes
 from agent.workers.training.naming.preprocessing import Preprocessing
 from agent.workers.training.naming.row_tables import Sample, column_of, kept_rows, made_up_sample, real_sample
@@ -443,7 +444,12 @@ class Trainer:
         kind = published_kind(model) if has_folder and not self._has_predict else ""
         if job.publish and (job.publish_as or kind):
             check_publishable(self._fine_tuned(model), job.publish_as or kind)
-        return LoadReply(has_folder, kind, size_of_model(model, self._share, ties_once=job.ties_once))
+        size = size_of_model(model, self._share, ties_once=job.ties_once)
+        if job.publish and not (job.publish_as or kind) and (warning := warn_of_onnx_size(size)):
+            print(f"warning: {warning}")  # noqa: T201 - into the job's log
+        takes_run, has_own_train = self._local_rounds().takes_run, bool(self._loaded_code().function("train"))
+        gpu_bytes = measure_gpus(size, self._rank.processes, takes_run=takes_run, has_own_train=has_own_train)
+        return LoadReply(has_folder, kind, size, gpu_bytes)
 
     def _try_input(self, model: nn.Module) -> None:
         """Fail before the first round if the export will have no input that the model takes."""

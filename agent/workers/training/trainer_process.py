@@ -8,6 +8,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -55,6 +56,8 @@ divides CPU time by session (sched(7), "The autogroup feature"), so no process o
 def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     """Confine the process, then serve ``channel`` until it closes; called after the fork."""
     os.nice(NICENESS)
+    with suppress(OSError):  # if memory runs out, the kernel ends a trainer before the agent or a served model
+        Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
     if wanted.may_compile:
         end_group_with_this_process()
     os.environ |= dict.fromkeys(("OMP_NUM_THREADS", *POOL_VARIABLES), str(wanted.threads))

@@ -27,7 +27,7 @@ from agent.logic.training.parameter_header import LENGTH_BYTES
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
 GIB = 1 << 30
-TIED = """
+WITHOUT_RUN = """
 import torch
 from torch import nn
 
@@ -53,6 +53,7 @@ def train(model, data):
 def evaluate(model, data):
     return {"loss": model.drift[0]}
 """
+TIED = WITHOUT_RUN.replace("def train(model, data):", "def train(model, data, run):\n    list(run.batches(data))")
 WIDE = """
 import torch
 from torch import nn
@@ -128,6 +129,11 @@ def final_of(site, job, path: Path):
     return load_file(path)
 
 
+def last_parameters(site, job) -> Path:
+    """The blob that has travelled; its manifest has the same name."""
+    return max(site.state_dir.rglob(job["rounds_done"][-1]["parameters"]), key=lambda path: path.stat().st_size)
+
+
 @pytest.fixture(scope="module")
 def sites():
     small = f"update_mib = 1\n[storage]\nblob_bytes_max = {32 << 20}"
@@ -149,7 +155,7 @@ def test_tied_weights_travel_once_and_bfloat16_keeps_small_steps(sites, tmp_path
     final = final_of(hub, job, tmp_path / "final")
     model.load_state_dict(final)
     assert torch.equal(final["head.weight"], final["words.weight"])
-    travelled = next(hub.state_dir.rglob(job["rounds_done"][-1]["parameters"]))
+    travelled = last_parameters(hub, job)
     assert travelled.stat().st_size < 0.51 * (tmp_path / "final").stat().st_size
     # Each outer step is less than half of what bfloat16 can add to 1.
     wanted = torch.nn.Parameter(torch.ones(2))
@@ -159,6 +165,23 @@ def test_tied_weights_travel_once_and_bfloat16_keeps_small_steps(sites, tmp_path
         outer.step()
     torch.testing.assert_close(final["drift"], wanted.detach(), rtol=0, atol=1e-6)
     assert final["words.weight"][0].min() > 0.5
+
+
+def run_released_job(hub, tmp_path):
+    """Check a job without new keys against what release 0.5 computes: each site sends its rounded values."""
+    job = run(hub, WITHOUT_RUN, rounds=3, sites_min=2, outer="momentum", outer_rate=0.125)
+    final, drift, velocity = final_of(hub, job, tmp_path / "final"), torch.ones(2), 0.0
+    for _ in range(3):
+        velocity = 0.9 * velocity + (drift.bfloat16() + 2**-7).float() - drift
+        drift = drift + 0.125 * velocity
+    torch.testing.assert_close(final["drift"], drift, rtol=0, atol=1e-6)
+    travelled = last_parameters(hub, job)
+    assert travelled.read_bytes() == (tmp_path / "final").read_bytes(), "tied weights travel under each name"
+    return job
+
+
+def test_a_job_without_new_keys_stays_as_it_was_also_if_all_sites_are_new(sites, tmp_path) -> None:
+    run_released_job(sites[0], tmp_path)
 
 
 def test_a_result_with_tied_weights_starts_another_job_and_keeps_its_residency_as_a_base(sites) -> None:
@@ -179,6 +202,15 @@ def test_a_site_that_is_too_small_stays_out_and_says_why(sites) -> None:
     rounds = wait_for(lambda: hub.get(f"/1/jobs/{job_id}")["rounds_done"], 60, "the others train", sites)
     hub.cli("job", "cancel", job_id)
     assert {update["name"] for update in rounds[0]["counted"]} == {"hub", "tower"}
+
+
+def test_no_more_than_200_mib_leave_a_private_dataset_by_default(sites) -> None:
+    hub = sites[0]
+    code = WITHOUT_RUN.replace("torch.ones(2,", "torch.ones(60_000_000,")
+    job_id = hub.json("job", "submit", job_file(hub, code))["id"]
+    told = "the site allows 200.0 MiB; raise [training.code] update_mib"
+    wait_for(lambda: told in hub.cli("job", "show", job_id).stdout, 60, "the reason is shown", sites)
+    assert not hub.get(f"/1/jobs/{job_id}")["rounds_done"]
 
 
 def test_a_site_without_room_for_the_base_says_so(sites) -> None:
@@ -216,8 +248,9 @@ def measured(what):
 
 
 @pytest.mark.prove
-def test_150_million_parameters_train_with_default_settings(tmp_path) -> None:
-    with that_met({"hub": "DE", "tower": "DE"}, binding()) as (hub, _):
+def test_150_million_parameters_train_once_they_may_leave_the_sites(tmp_path) -> None:
+    limit = "update_mib = 600"
+    with that_met({"hub": "DE", "tower": "DE"}, binding(hub=limit, tower=limit)) as (hub, _):
         with measured("two rounds of 151 million parameters"):
             job = run(hub, WIDE, rounds=2, outer="nesterov")
         assert [len(row["counted"]) for row in job["rounds_done"]] == [2, 2]
@@ -277,19 +310,16 @@ def test_lora_trains_on_a_base_of_more_than_8_gib(tmp_path) -> None:
 
 
 @pytest.mark.prove
-def test_tied_weights_travel_twice_while_a_site_of_the_last_release_is_a_member(tmp_path) -> None:
+def test_a_site_of_the_last_release_computes_the_same_update_in_bfloat16(tmp_path) -> None:
     def bind(site):
         binding()(site)
         if site.name == "old":
             site.program = released_program(tmp_path / "released")
 
     with that_met({"hub": "DE", "old": "DE"}, bind) as (hub, _):
-        job = run(hub, TIED, rounds=2, sites_min=2)
-        final = final_of(hub, job, tmp_path / "final")
-        assert torch.equal(final["head.weight"], final["words.weight"])
-        assert final["drift"].tolist() == [1 + 2 * 2**-7] * 2
-        travelled = next(hub.state_dir.rglob(job["rounds_done"][-1]["parameters"]))
-        assert travelled.read_bytes() == (tmp_path / "final").read_bytes()
+        for row in run_released_job(hub, tmp_path)["rounds_done"]:
+            new, old = row["counted"]
+            assert new["update"] == old["update"]
 
 
 @pytest.mark.prove

@@ -793,6 +793,9 @@ class Aggregator:
             elif now >= status.close_at and self._cohort.have_most_data(status, now):
                 self._waiting_for += ", which still train on most of the data"
                 again_at = now + ASK_EVERY_S
+            elif now >= status.close_at and self._cohort.awaits_slower_sites(status, now):
+                self._waiting_for += ", which still train"
+                again_at = now + ASK_EVERY_S
         if now < again_at:
             self._timers["consider"] = again_at
         return now < again_at

@@ -10,6 +10,9 @@ In a round with ``round_seconds``, all of this concerns only the time that a sit
 A mean must not lack most of the job's data. So the aggregator asks late sites for their progress shortly before it
 would go on without them, and waits as long as sites that hold most of the data make progress. Sites of older
 versions do not report any. Transfers that are running extend the wait too (``Cohort.awaits_transfers``).
+
+The job's time-out ends the wait for a minority. Unless its author has set it, it grows with rounds that take longer
+than the time-out itself, for the sites that make progress (``timeout_s``).
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -20,6 +23,7 @@ from statistics import median
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.training.trainer_messages import SILENCE_S_MIN
+from agent.wire.catalog_documents import Job
 
 SPREADS = 6.0
 """Spreads to wait: four standard deviations if arrivals were normally distributed. A later site has some other
@@ -40,6 +44,23 @@ ASKED_MAX = 64
 """If more sites are late, none is asked: no single one holds most of the data."""
 WAIT_S_MAX = 86_400.0
 """The longest time-out that a job may ask for."""
+ROUND_TIMEOUT_S = 120.0
+"""The time-out of a job whose file sets none."""
+LONG_ROUND_FACTOR = 3.0
+"""In long rounds, a site that makes progress may take about four times as long as the fastest."""
+SILENT_SHARE = 0.25
+"""Share of the fastest site's time for which a slower one may show no progress, as while it stores a large update."""
+
+
+def has_default_timeout(job: Job) -> bool:
+    """Whether the job's file leaves ``round_timeout_s`` out."""
+    return not job.round_s_max and job.round_timeout_s == max(ROUND_TIMEOUT_S, job.round_seconds)
+
+
+def timeout_s(job: Job, fastest_s: float) -> float:
+    """How long sites that are at work are waited for after the first has finished, which took ``fastest_s``."""
+    beyond_s = max(0.0, fastest_s - job.round_timeout_s) if has_default_timeout(job) else 0.0
+    return min(job.round_timeout_s + LONG_ROUND_FACTOR * beyond_s, WAIT_S_MAX)
 
 
 def patience_s(arrived_s: Sequence[float], own_s: Iterable[float] = ()) -> float:
@@ -131,6 +152,11 @@ class TrainingProgress:
     def of(self, site: SiteId) -> SiteProgress | None:
         """What ``site`` has reported last."""
         return self._known.get(site)
+
+    def is_any_at_work(self, late: Collection[SiteId], fastest_s: float, now: float) -> bool:
+        """Whether a late site makes progress; ``fastest_s``: the time that the round's first update took."""
+        silence_s = max(self._silence_s, SILENT_SHARE * fastest_s)
+        return any(now - self._known[site].moved_at <= silence_s for site in late if site in self._known)
 
     def have_most(self, late: Collection[SiteId], counted: int, opened_at: float, now: float) -> bool:
         """Whether late sites that still make progress train on more than ``counted`` samples."""

@@ -19,7 +19,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.answer_checks import FALLBACKS, checked_together
-from agent.logic.federation.rounds.deadline import WAIT_S_MAX
+from agent.logic.federation.rounds.deadline import WAIT_S_MAX, has_default_timeout, timeout_s
 from agent.logic.federation.rounds.new_rows import RowCounter
 from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.state.effect_queue import JobEnv
@@ -327,6 +327,12 @@ class EvaluationRequests:
 
         self._outbox.ask(site, notice, ASK_TIMEOUT_S, answered)
 
+    def _is_most_at_work(self, reply: NoticeReply) -> bool:
+        """Whether most sites still evaluate, as with a large model. Each ends that at its own time limit."""
+        if not (has_default_timeout(self._job) and self._notice and self._notice.model is None):
+            return False
+        return reply.is_evaluating and not reply.is_downloading and 2 * len(self._open) > len(self.replies)
+
     def _answered(self, site: SiteId, reply: Reply | None, now: float) -> None:
         is_there = isinstance(reply, NoticeReply)
         self._silent[site] = 0 if is_there else self._silent.get(site, 0) + 1
@@ -334,8 +340,11 @@ class EvaluationRequests:
         if isinstance(reply, NoticeReply) and reply.participates:
             self.replies[site] = reply
             self._pool.put(site, reply.counts)
+            more_s = timeout_s(self._job, now - self._began_at)
             if reply.verdict in ("agrees", "differs"):
-                self._until = min(self._until, now + self._job.round_timeout_s)
+                self._until = min(self._until, now + more_s)
+            if self._is_most_at_work(reply):
+                self._until = max(self._until, min(now + more_s, self._began_at + WAIT_S_MAX))
             if reply.is_downloading and 2 * len(self._open) >= len(self.replies):  # a minority gets no more time
                 self._until = max(self._until, min(now + self._job.round_timeout_s, self._began_at + WAIT_S_MAX))
         if isinstance(reply, NoticeReply) and not reply.is_evaluating:

@@ -28,6 +28,7 @@ from agent.logic.federation.rounds.deadline import (
     SitePaces,
     TrainingProgress,
     patience_s,
+    timeout_s,
 )
 from agent.logic.federation.rounds.sampling import RoundSample
 from agent.logic.federation.rounds.sharded_averaging import UPDATES_AT_ONE_SITE
@@ -217,6 +218,8 @@ class Cohort:
         """Note what is known of a site without asking it; it is ``invited`` if it has to be asked."""
         if self._job.is_protected and self._context.is_older(site):
             entry = CohortMember("out", site, reason="its Atoll is too old for this job; upgrade it")
+        elif self._context.is_too_large(self._job, site):
+            entry = CohortMember("out", site, reason="its Atoll is too old for parameters of over 8 GiB; upgrade it")
         elif not self._context.may_hold(self._job, site):
             or_older = ", or its Atoll is too old for this job" if self._job.repeat or self._job.is_split else ""
             entry = CohortMember("out", site, reason=f"its jurisdiction is not allowed{or_older}")
@@ -652,7 +655,7 @@ class Cohort:
         link_s = max((self._context.link_s(self.entries[place].site) for place in open_[:ASKED_MAX]), default=0.0)
         wait_s = link_limit_s(wait_s, link_s, 2 * TRANSFER_ROUND_TRIPS)  # the parameters go there, and an update back
         # How long a round takes is not known before its first update has come.
-        longest_s = min(self._arrived_s, default=0.0) + self._job.round_timeout_s
+        longest_s = self._fastest_s + self._job.round_timeout_s
         last_s = max((self.entries[place].after_s for place in open_), default=0.0)
         close_at = self.opened_at + last_s + min(wait_s, longest_s) + self._job.round_seconds * (1 + TIMED_SLACK)
         return CohortStatus(tuple(sorted(fetched)), open_, close_at, link_s)
@@ -679,8 +682,25 @@ class Cohort:
         slow = [place for place in status.open if self._is_held_up(self.entries[place], open_s)]
         if len(slow) >= len(status.fetched) or self._count_samples(slow) > self._count_samples(status.fetched):
             return open_s < WAIT_S_MAX
-        is_in_time = open_s - self._job.round_seconds < min(self._arrived_s, default=0.0) + self._job.round_timeout_s
-        return is_in_time and not all(map(self._paces.is_given_up, slow))
+        return self._is_in_time(open_s) and not all(map(self._paces.is_given_up, slow))
+
+    def awaits_slower_sites(self, status: CohortStatus, now: float) -> bool:
+        """Whether an overdue round goes on waiting, because it is a long one and a site still makes progress."""
+        is_long = timeout_s(self._job, self._fastest_s) > self._job.round_timeout_s
+        awaited = [place for place in status.open if not self._paces.is_given_up(place)]
+        open_s = now - self.opened_at
+        if not (is_long and awaited and self._is_in_time(open_s)):
+            return False
+        if len(status.open) > ASKED_MAX:  # so many are not asked for their progress
+            return open_s - self._job.round_seconds < patience_s(self._arrived_s)
+        return self.training_progress.is_any_at_work(awaited, self._fastest_s, now)
+
+    @property
+    def _fastest_s(self) -> float:
+        return min(self._arrived_s, default=0.0)
+
+    def _is_in_time(self, open_s: float) -> bool:
+        return open_s - self._job.round_seconds < self._fastest_s + timeout_s(self._job, self._fastest_s)
 
     def _is_held_up(self, entry: CohortMember, open_s: float) -> bool:
         """Whether the site's update is arriving, or it has not had the usual time since it got the parameters."""
@@ -688,7 +708,7 @@ class Cohort:
             return True
         if entry.downloaded_s is None:
             return False
-        usual_s = min(patience_s(self._arrived_s), self._job.round_timeout_s) + self._job.round_seconds
+        usual_s = min(patience_s(self._arrived_s), timeout_s(self._job, self._fastest_s)) + self._job.round_seconds
         return open_s < entry.downloaded_s + 2 * ASK_EVERY_S + usual_s  # one answer may be lost
 
     def _count_samples(self, places: Iterable[SiteId]) -> int:

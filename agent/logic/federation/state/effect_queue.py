@@ -88,6 +88,10 @@ class JobContext(Signer, Protocol):
         """Whether the job's residency label lets its parameters and updates go to ``site``."""
         ...
 
+    def is_too_large(self, job: Job, site: SiteId) -> bool:
+        """Whether the job's parameters are known here to be more than the site's release can read."""
+        ...
+
     def is_older(self, site: SiteId) -> bool:
         """Whether the site's release neither reads protected jobs nor sends ``AllowFetch``."""
         ...

@@ -44,6 +44,8 @@ class BlobStored(Struct):
     """The blob is complete on this site's disk."""
 
     digest: Digest
+    is_large: bool = False
+    """It has more bytes than release 0.5 takes as parameters; told of what was fetched or computed here."""
 
 
 class BlobFailed(Struct):

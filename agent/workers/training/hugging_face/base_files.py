@@ -31,7 +31,8 @@ def link_weights(source: Path, weights: Path) -> None:
     (source / FOLDER / WEIGHTS).symlink_to(weights)
     os.environ.update(ENVIRONMENT)
     logging.getLogger("transformers.modeling_utils").addFilter(_is_news)
-    _map_without_reserve(weights)
+    if weights.stat().st_size > OLDER_FILE_BYTES_MAX:  # with a smaller base, PyTorch stays as it is
+        _map_without_reserve(weights)
 
 
 def _map_without_reserve(weights: Path) -> None:

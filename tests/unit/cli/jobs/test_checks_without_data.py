@@ -44,3 +44,10 @@ def test_submit_says_what_it_needs_to_foresee_an_inheritance(tmp_path) -> None:
     served = Mock(contract="{}", columns=lambda _: (), warnings=lambda _: [])
     (warning,) = foreseen_differences(spec, make_bundle(spec, tmp_path / "job.toml"), None, served, "")
     assert "submit reads no dataset; define example" in warning
+
+
+def test_a_model_that_is_too_large_for_onnx_is_told_at_once(tmp_path, capsys) -> None:
+    check(tmp_path, "import torch\ndef model():\n    return torch.nn.ParameterList([torch.empty(600_000_000)])\n")
+    assert "take 2.2 GiB in an ONNX file, which may have 2.0 GiB" in capsys.readouterr().err
+    check(tmp_path, MODEL)
+    assert not capsys.readouterr().err

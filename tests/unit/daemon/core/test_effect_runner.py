@@ -315,7 +315,7 @@ async def test_an_update_is_neither_stored_nor_offered_before_its_charge_is_on_d
 ) -> None:
     private = replace(JOB, dataset="d", privacy=Privacy(epsilon=3.0, unit="site"))
 
-    async def train(*_: object, pay) -> TrainingResult:
+    async def train(*_: object, pay, **__: object) -> TrainingResult:
         await pay(plan_for(private, 0))
         rig.store.is_full = True
         return TrainingResult(rig.trainers.file, 1, ())

@@ -4,9 +4,12 @@ import os
 import subprocess
 import sys
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
+from agent.drivers.hardware.sysfs_facts import available_memory_bytes
+from agent.drivers.training import code_resource_monitor
 from agent.drivers.training.code_resource_monitor import LIMITS, CodeWatch, _queued_bytes, share_done
 
 
@@ -77,3 +80,33 @@ def test_the_limit_of_threads_grows_with_cores_and_processes(processors, process
     first = watch._look()
     assert watch._exceeded(first, replace(first, threads=usual), 1.0) == ""
     assert "has started more than" in watch._exceeded(first, replace(first, threads=2 * usual), 1.0)
+
+
+@pytest.mark.parametrize(
+    ("assured", "setting"), [("assured_memory_bytes", "memory_mib"), ("assured_disk_bytes", "disk_mib")]
+)
+def test_more_than_is_assured_is_lent_only_while_the_machine_has_room(tmp_path, monkeypatch, assured, setting):
+    (tmp_path / "file").write_bytes(bytes(1 << 20))
+
+    def excess(assured_bytes, free_bytes):
+        monkeypatch.setattr(code_resource_monitor, "available_memory_bytes", lambda: free_bytes)
+        monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=free_bytes))
+        limits = replace(LIMITS, memory_bytes=1 << 40, **{assured: assured_bytes})
+        watch = CodeWatch([os.getpid()], tmp_path, limits, 1, 0.0)
+        use = watch._look()
+        return watch._exceeded(use, use, 1.0)
+
+    assert excess(1000, 1 << 20).endswith(f"cannot spare now; the limit is [training.code] {setting}")
+    assert excess(1000, 1 << 50) == excess(1 << 40, 1 << 20) == excess(None, 1 << 20) == ""
+
+
+def test_available_memory_is_that_of_the_machine_or_of_the_control_group(tmp_path):
+    assert available_memory_bytes(tmp_path) is None
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/meminfo").write_text("MemTotal:  900 kB\nMemAvailable:   500 kB\n")
+    assert available_memory_bytes(tmp_path) == 500 << 10
+    (tmp_path / "proc/self/cgroup").write_text("0::/atoll\n")
+    (group := tmp_path / "sys/fs/cgroup/atoll").mkdir(parents=True)
+    (group / "memory.max").write_text("9000\n")
+    (group / "memory.stat").write_text("anon 5000\nfile 3000\nshmem 1000\nanon_thp 2000\n")
+    assert available_memory_bytes(tmp_path) == 3000

@@ -142,6 +142,9 @@ class Around:
     def unix_s(self, now: float) -> float:
         return now
 
+    def is_too_large(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002
+        return False
+
     def is_older(self, site: SiteId) -> bool:
         return site in self.older
 

@@ -28,6 +28,7 @@ from agent.logic.site.site_events_and_effects import (
 )
 from agent.logic.site.transfer_hours import TransferHours
 from agent.logic.training.minimum_privacy import MinimumPrivacy
+from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Job, Privacy, PrivacyUnit, Region
 from agent.wire.membership_records import InboundBlock
 from agent.wire.mesh_calls import JobTombstone, Push, Read
@@ -357,3 +358,20 @@ def test_a_data_set_is_closed_to_jobs_that_it_does_not_list(patterns, is_open):
     site = World().add().site
     site._job_context.settings = replace(site.settings, datasets={"d": patterns})
     assert ("data" in site.permissions(a_job("j-1", site.me))) == is_open
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_a_site_of_the_last_release_stays_out_of_a_job_with_large_parameters(monkeypatch, is_large) -> None:
+    world = World()
+    hub, old, new = world.fleet("DE", "DE", "DE")
+    monkeypatch.setattr(
+        "agent.logic.site.jobs.supports",
+        lambda record, capability: record.site != old.site.me or capability < Capability.SPLITS_JOBS,
+    )
+    hub.site.job_context.machines = hub.site.site_jobs.machines  # as the daemon wires them
+    world.feed(hub, BlobStored(Digest(b"p" * 32), is_large))
+    machine = with_parameters(world, hub)
+    reasons = {site: entry.reason for site, entry in machine.aggregation.entries.items()}
+    assert ("too old for parameters of over 8 GiB" in reasons[old.site.me]) == is_large
+    assert "too old" not in reasons[new.site.me]
+    assert hub.site.job_context.may_hold(machine.job, old.site.me) != is_large, "nor is it asked to aggregate"

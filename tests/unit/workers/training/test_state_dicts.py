@@ -127,7 +127,7 @@ def test_a_tied_weight_stands_once_and_updates_follow_the_layout_of_their_round(
         set_parameters(other, start, "x")
         assert torch.equal(other.last.weight, model.first.weight)
         assert written(trained_state(other, start, ()), start).content == start.content
-        update, corrected = update_of(other, start, ()), scaffold.correction(start, None, None)
+        update, corrected = update_of(other, start, (), start), scaffold.correction(start, None, None)
         assert len(corrected.gradients(other)) == len([*other.parameters()])
         assert update.outline() == start.outline()
         assert corrected.after(start, update, 1, 0.1).keys() == start.tensors.keys()
