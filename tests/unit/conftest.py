@@ -18,8 +18,13 @@ reduce_overhead()
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Load PyTorch's exporter once for all test processes."""
-    if "torch" in sys.modules and session.config.getoption("forks", None):
+    """Prepare for the forks of a run of many files, and load PyTorch's exporter once for all test processes."""
+    if not session.config.getoption("forks", None):
+        return
+    from tests import pyav_fork  # noqa: PLC0415 - loads FFmpeg
+
+    pyav_fork.keep_converters()
+    if "torch" in sys.modules:
         forked_children.export_a_model()
 
 
