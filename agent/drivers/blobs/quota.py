@@ -110,7 +110,9 @@ class BlobQuota:
             if needed_bytes <= free + self.used_bytes:  # otherwise no deletion would help
                 self.on_full()
             needed, reserve, promised = map(format_bytes, (needed_bytes, self.reserve_bytes, promised_bytes))
-            why = f"{needed} are needed, {format_bytes(free)} are free, {reserve} stay in reserve"
+            why = f"{format_bytes(free)} are free, {reserve} stay in reserve"
+            if needed_bytes:  # a running download only checks the reserve
+                why = f"{needed} are needed, {why}"
             raise DiskFull(
                 DISK_IS_FULL,
                 why=f"{why}, and {promised} are kept for other downloads" if promised_bytes else why,

@@ -74,3 +74,8 @@ def test_without_a_quota_only_the_reserve_bounds(tmp_path: Path) -> None:
     with pytest.raises(StoreFault, match="stay in reserve"):
         tight.require_free(1)
     assert told
+
+
+def test_a_download_that_has_filled_the_disk_is_not_said_to_need_nothing(tmp_path: Path) -> None:
+    with pytest.raises(StoreFault, match=r"the disk is full; [^,]+ are free, [^,]+ stay in reserve"):
+        BlobQuota((tmp_path,), reserve_bytes=1 << 60).require_free(0)
