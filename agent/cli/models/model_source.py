@@ -32,6 +32,8 @@ _WITHOUT_PREFIX: Final = re.compile(
 )
 _LIBRARY_NAME: Final = re.compile(r"[a-z][a-z0-9-]*(?:\.\d[\w-]*)*(?::[\w.-]+)?")
 """As in Ollama's library: ``llama3``, ``qwen2.5-coder:7b``. A file's extension begins with a letter."""
+_PLAIN_NAME: Final = re.compile(r"[A-Za-z0-9._ ()\[\]:,-]*[A-Za-z0-9][._ ()\[\]:,-]*")
+"""Its characters either stay in a model's name, or only separate words."""
 
 
 def resolve_source(file: Path) -> Path:
@@ -81,14 +83,36 @@ def advise_on_library_name(name: str) -> str:
 
 def default_name(model: Path, *, is_upstream: bool = False) -> str:
     """Return a model's name after its file, its folder, its repository at Hugging Face, or its name at a server."""
+    return _hyphenate(_source_name(model, is_upstream=is_upstream))[:NAME_CHARS_MAX] or "model"
+
+
+def faithful_name(model: Path, *, is_upstream: bool = False) -> str:
+    """Return ``default_name`` for a push, which replaces the model of that name.
+
+    Raises:
+        UsageError: a part of the source's name would be lost, so that different files could get the same name.
+    """
+    source = _source_name(model, is_upstream=is_upstream)
+    if not _PLAIN_NAME.fullmatch(source) or len(_hyphenate(source)) > NAME_CHARS_MAX:
+        raise UsageError(
+            f"the model cannot be named after {clean(model)}",
+            why=f"a name has at most {NAME_CHARS_MAX} ASCII letters, digits, dots, hyphens and underscores",
+            mend="give it a name with --name NAME",
+        )
+    return _hyphenate(source)
+
+
+def _source_name(model: Path, *, is_upstream: bool) -> str:
     if is_upstream:
-        name = model.name
-    elif reference := find_hub_reference(model):
+        return model.name
+    if reference := find_hub_reference(model):
         name = reference.removeprefix("hf:").strip("/").partition("/")[2]
-        name = re.split("[/@:]", name)[0]
-    else:
-        name = model.resolve().name if model.is_dir() else model.stem
-    return re.sub(r"[^A-Za-z0-9._-]+", "-", name).strip("._-")[:NAME_CHARS_MAX] or "model"
+        return re.split("[/@:]", name)[0]
+    return model.resolve().name if model.is_dir() else model.stem
+
+
+def _hyphenate(name: str) -> str:
+    return re.sub(r"[^A-Za-z0-9._-]+", "-", name).strip("._-")
 
 
 def _is_missing(path: Path) -> bool:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from agent.cli.models.formats import onnx, python_code, upstream
 from agent.cli.models.formats.model_format import ModelFormat
-from agent.cli.models.model_source import default_name
+from agent.cli.models.model_source import faithful_name
 from agent.cli.models.push_options import PushOptions
 from agent.drivers.system.feature_registry import list_features, load
 
@@ -32,7 +32,7 @@ def list_formats() -> tuple[ModelFormat, ...]:
 
 def read_push_options(args: argparse.Namespace) -> PushOptions:
     """Return the options of a parsed ``atoll model push``."""
-    given = {**vars(args), "name": args.name or default_name(args.file, is_upstream=bool(vars(args).get("upstream")))}
+    given = {**vars(args), "name": args.name or faithful_name(args.file, is_upstream=bool(vars(args).get("upstream")))}
     of_formats = {
         model_format.options: model_format.options(**_select_fields(model_format.options, given))
         for model_format in list_formats()

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from agent.cli.models.formats.registry import read_push_options
-from agent.cli.models.model_source import resolve_source
+from agent.cli.models.model_source import default_name, resolve_source
 from agent.cli.parser import parse
 from agent.foundation.errors import UsageError
 
@@ -23,7 +23,7 @@ def in_a_folder_with_a_model(monkeypatch, tmp_path):
         (["models/scan.v2.onnx"], "scan.v2"),
         (["models/bert.v2/"], "bert.v2"),
         (["_my model (1).gguf"], "my-model-1"),
-        (["模型.onnx"], "model"),
+        (["模型.onnx", "--name", "other"], "other"),
         (["hf:Qwen/Qwen2.5-0.5B"], "Qwen2.5-0.5B"),
         (["hf:owner/name@refs/pr/1/file.gguf"], "name"),
         (["https://huggingface.co/Qwen/Qwen2.5-0.5B/tree/main"], "Qwen2.5-0.5B"),
@@ -33,6 +33,23 @@ def in_a_folder_with_a_model(monkeypatch, tmp_path):
 )
 def test_a_pushed_model_is_named_after_its_source(words, name):
     assert read_push_options(parse(["model", "push", *words])).name == name
+
+
+@pytest.mark.parametrize(
+    ("file", "served_as"),
+    [
+        ("价格.skops", "model"),
+        ("价格-v2.skops", "v2"),
+        ("Preis Größe (v2).skops", "Preis-Gr-e-v2"),
+        ("c++.onnx", "c"),
+        ("__.onnx", "model"),
+        ("a" * 64 + "b.onnx", "a" * 64),
+    ],
+)
+def test_a_push_asks_for_a_name_that_it_cannot_take_from_the_file_and_serve_keeps_its_own(file, served_as):
+    with pytest.raises(UsageError, match="--name NAME"):
+        read_push_options(parse(["model", "push", file]))
+    assert default_name(Path(file)) == served_as
 
 
 @pytest.mark.parametrize(
