@@ -5,6 +5,7 @@ Each test has its own sites, server and document, and nothing changes unless the
 """
 
 import asyncio
+import json
 import os
 import runpy
 import ssl
@@ -388,6 +389,57 @@ async def test_a_model_of_tables_is_tried_by_column_name(browser: Chromium, page
     )
     assert labels == ["age", "pipe, size"] * 3
     assert body.splitlines() == ['"age","pipe, size"', '"","3"""']
+
+
+@with_few_sites
+async def test_the_form_changes_neither_an_answer_nor_what_was_entered(browser: Chromium, page: SimulatedPage) -> None:
+    await page.open("models/model-1")
+    record = {"title": 'Avengers: "Infinity" War, NaN', "id": 2**53 + 1, "price": 19.99, "loss": -float("inf")}
+    text = json.dumps(record, separators=(",", ":"))
+    answers = [("application/json", text), ("application/json", f"[{text},{text}]")]
+    answers += [("text/event-stream", f"data: {text}\n\n"), ("application/json", '{"outputs":[1,2]}')]
+    facts, table, stream, other = await browser.run(
+        f"""import("/static/model_answer.js").then(({{ showAnswer }}) => Promise.all(
+          {json.dumps(answers)}.map(async ([type, body]) => {{
+            const place = document.createElement("div");
+            await showAnswer(place, new Response(body, {{ headers: {{ "Content-Type": type }} }}), {{}}, () => {{}});
+            return [...place.querySelectorAll("dd, td, pre, p.text:not(.hint)")].map((part) => part.textContent);
+          }})))"""
+    )
+    cells = [record["title"], "9007199254740993", "19.99", "-Infinity"]
+    assert (facts, table[:4], stream, other) == ([*cells, text], cells, [f"{text}\n"], ['{"outputs":[1,2]}'])
+
+    fields, header = await browser.run(
+        """import("/static/model_trial.js").then(async ({ formFor }) => {
+          const send = async (inputs, parameters, texts) => {
+            const { parts, read } = formFor({ inputs, outputs: [], parameters });
+            const form = document.createElement("form");
+            form.append(...parts);
+            form.querySelectorAll("textarea").forEach((area, index) => (area.value = texts[index]));
+            const picture = new DataTransfer();
+            const blob = await new Promise((done) => document.createElement("canvas").toBlob(done));
+            picture.items.add(new File([blob], "a.png", { type: "image/png" }));
+            const file = form.querySelector("[type=file]");
+            file.files = picture.files;
+            file.dispatchEvent(new Event("change"));
+            for (let tries = 0; tries < 500; tries += 1) {
+              const request = await read().catch(() => new Promise((done) => setTimeout(done, 20)));
+              if (request) return new Response(request.body, { headers: request.headers });
+            }
+          };
+          const bytes = (name) => ({ name, datatype: "BYTES", shape: [1] });
+          const notes = { inputs: '{"poem": "text", "scan": "file"}', optional: '["hint"]' };
+          const texts = await send(["poem", "scan", "hint"].map(bytes), notes, ["a\\nö", ""]);
+          const fields = [...(await texts.formData())].map(([name, value]) => [name, value.type ?? value]);
+          const image = { name: "image", datatype: "UINT8", shape: [1, 1, 28, 28] };
+          const id = { name: "id", datatype: "INT64", shape: [1] };
+          const tensors = await send([image, id], {}, ["[9007199254740993]"]);
+          const length = Number(tensors.headers.get("Inference-Header-Content-Length"));
+          return [fields, (await tensors.text()).slice(0, length)];
+        })"""
+    )
+    assert fields == [["poem", "a\nö"], ["scan", "image/png"]]
+    assert json.loads(header)["inputs"][1]["data"] == [2**53 + 1]
 
 
 @with_few_sites

@@ -1,6 +1,7 @@
 // Shows what a model has answered: a text and the thoughts before it as they are written, figures, the best classes, an image, or a file.
 
 import { element, explanation, number, percent, table } from "./elements.js";
+import { ExactNumber, parseExactly, writeExactly } from "./exact_json.js";
 import { shareBar } from "./plots.js";
 
 const BARS = 10;
@@ -29,7 +30,7 @@ export async function showAnswer(place, response, metadata, tell) {
   if (type.startsWith("text/") || type === "application/json") {
     const text = await response.text();
     tell();
-    const value = type === "application/json" ? parsed(text.replace(/-?\b(NaN|Infinity)\b/g, "null")) : text;
+    const value = type === "application/json" ? parseExactly(text) : text;
     place.append(...shown(value ?? text, metadata));
     return undefined;
   }
@@ -57,13 +58,13 @@ async function stream(place, response, metadata, tell) {
       const lines = event.split("\n");
       const data = lines.filter((line) => line.startsWith("data: ")).map((line) => line.slice(6)).join("\n");
       if (lines.includes("event: error")) throw problemOf(data, response.status);
-      const piece = parsed(data);
+      const piece = parseExactly(data);
       const written = textOf(piece);
       thoughts.append(thoughtsOf(piece));
-      const whole = written === "" && parsed(piece.written);
+      const whole = written === "" && parseExactly(piece.written);
       if (whole && !whole.choices) place.append(...shown(whole, metadata)); // a server's embeddings or ranks
       else if (written !== null) text.append(written);
-      else if (piece !== null) text.append(`${typeof piece === "string" ? piece : JSON.stringify(piece)}\n`);
+      else if (piece !== null) text.append(`${typeof piece === "string" ? piece : writeExactly(piece)}\n`);
       const tokens = piece?.usage?.completion_tokens;
       tell([tokens && `${tokens} tokens`, piece?.finish_reason === "length" && "cut off at this form's limit"].filter(Boolean).join(", "));
     }
@@ -90,8 +91,8 @@ function messagesOf(written) {
 }
 
 function shown(value, metadata) {
-  if (typeof value === "string") return [element("p", { class: "text" }, value.slice(0, TEXT_CHARS))];
-  if (value?.outputs) {
+  if (typeof value === "string") return [element("p", { class: "text" }, abridged(value))];
+  if (Array.isArray(value?.outputs) && value.outputs.length && value.outputs.every((output) => output?.name && output.data)) {
     return value.outputs.flatMap((one) => {
       const row = [one.data].flat(Infinity);
       const name = value.outputs.length > 1 ? [element("h4", {}, one.name)] : [];
@@ -100,7 +101,7 @@ function shown(value, metadata) {
     });
   }
   if (Array.isArray(value) && value.length && value.every((one) => isRecord(one?.box))) {
-    return [records(value.map(({ box, ...rest }) => ({ ...rest, ...box }))), json(value, false)];
+    return [records(value.map(({ box, ...rest }) => ({ ...rest, ...box })), rounded), json(value, false)];
   }
   if (Array.isArray(value)) {
     const classes = bars(value.length === 1 ? [value].flat(Infinity) : value, metadata);
@@ -110,17 +111,20 @@ function shown(value, metadata) {
   return isRecord(value) ? [facts(value), json(value, false)] : [json(value)];
 }
 
-const isScalar = (value) => value === null || typeof value !== "object";
+const abridged = (text) => (text.length > TEXT_CHARS ? `${text.slice(0, TEXT_CHARS)} … (${number(text.length - TEXT_CHARS)} more characters)` : text);
+const isFigure = (value) => typeof value === "number" || value instanceof ExactNumber;
+const isScalar = (value) => value === null || typeof value !== "object" || isFigure(value);
 const isRecord = (value) => !isScalar(value) && !Array.isArray(value) && Object.values(value).every(isScalar);
-const inWords = (value) => (typeof value === "number" && !Number.isInteger(value) ? number(value) : String(value));
+const rounded = (value) => (typeof value === "number" && !Number.isInteger(value) ? number(value) : String(value));
 
-const facts = (value) => element("dl", { class: "facts" }, Object.entries(value).flatMap(([name, one]) => [element("dt", {}, name), element("dd", {}, inWords(one))]));
+const facts = (value) => element("dl", { class: "facts" }, Object.entries(value).flatMap(([name, one]) => [element("dt", {}, name), element("dd", {}, String(one))]));
 
-function records(values) {
+/** @param {(value: any) => string} inWords */
+function records(values, inWords = String) {
   const names = [...new Set(values.flatMap(Object.keys))];
-  const isNumeric = (name) => values.every((one) => typeof one[name] === "number");
+  const isNumeric = (name) => values.every((one) => isFigure(one[name]));
   const made = table({
-    caption: "The model's response",
+    caption: `The model's response${values.length > ROWS ? `: the first ${ROWS} of ${number(values.length)} rows` : ""}`,
     key: (row) => row.index,
     sortBy: names.length, // as the model wrote them
     columns: [...names.map((name) => ({ title: name, numeric: isNumeric(name), value: (row) => row.one[name], show: (row) => inWords(row.one[name] ?? "") })), { title: "Row", numeric: true, value: (row) => row.index }],
@@ -130,9 +134,9 @@ function records(values) {
 }
 
 function json(value, isOpen = true) {
-  const text = JSON.stringify(value);
+  const text = writeExactly(value);
   const isShort = text.length < 400;
-  const written = isShort ? text : JSON.stringify(value, null, 1).slice(0, TEXT_CHARS);
+  const written = isShort ? text : abridged(writeExactly(value, 1));
   return element("details", { open: isOpen && isShort }, element("summary", {}, "Values"), element("pre", { tabindex: "0" }, written));
 }
 

@@ -1,6 +1,7 @@
 // A form to try a model. It follows from what the model says of itself: tensors, images, files, texts or a conversation.
 
 import { element, explanation, number, setText } from "./elements.js";
+import { parseExactly, writeExactly } from "./exact_json.js";
 import { scaled, tensorOf, PIXELS, imageShape } from "./image_tensor.js";
 import { parsed, problemOf, showAnswer } from "./model_answer.js";
 import { languageForm } from "./model_chat.js";
@@ -162,13 +163,8 @@ export function formFor(metadata) {
     parts: inputs.map((one) => one.element),
     async read() {
       const tensors = inputs.filter((one) => one.tensor?.());
-      if (tensors.length) return binary(metadata, inputs);
-      const form = new FormData();
-      for (const one of inputs) {
-        const value = one.value();
-        if (value !== null) form.append(one.spec.name, value);
-      }
-      return { body: form, headers: {} };
+      const given = inputs.filter((one) => one.value() !== null);
+      return tensors.length ? binary(metadata, given) : multipart(given);
     },
   };
 }
@@ -213,7 +209,7 @@ function tensorInput(spec, id, title, isOptional) {
   const described = `${spec.datatype} [${spec.shape.join(", ")}]`;
   if (spec.datatype === "BYTES") {
     const text = element("textarea", { id, rows: 2, required: !isOptional });
-    return { spec, element: field(id, title, text, described), value: () => text.value };
+    return { spec, element: field(id, title, text, described), value: () => (text.value || !isOptional ? text.value : null) };
   }
   const numbers = element("textarea", { id, rows: 3, spellcheck: "false" }, example(spec.shape));
   const plain = field(id, title, numbers, `${described}, as JSON lists`);
@@ -311,6 +307,18 @@ function drawOn(canvas, paper, drawn) {
   for (const name of ["pointerup", "pointercancel"]) canvas.addEventListener(name, () => (last = null));
 }
 
+/** A request as `FormData` makes it, except that line breaks in texts are not changed to CR LF. */
+function multipart(inputs) {
+  const boundary = crypto.getRandomValues(new Uint32Array(4)).join("-");
+  const quoted = (name) => `"${name.replace(/["\r\n]/g, encodeURIComponent)}"`;
+  const parts = inputs.flatMap((input) => {
+    const value = input.value();
+    const file = value instanceof File ? `; filename=${quoted(value.name)}\r\nContent-Type: ${value.type || "application/octet-stream"}` : "";
+    return [`--${boundary}\r\nContent-Disposition: form-data; name=${quoted(input.spec.name)}${file}\r\n\r\n`, value, "\r\n"];
+  });
+  return { body: new Blob([...parts, `--${boundary}--\r\n`]), headers: { "Content-Type": `multipart/form-data; boundary=${boundary}` } };
+}
+
 /** A request with the images' tensors in binary (Triton's extension for binary data). */
 function binary(metadata, inputs) {
   const parts = [];
@@ -322,14 +330,14 @@ function binary(metadata, inputs) {
       parts.push(data);
       return { name, datatype, shape, parameters: { binary_data_size: data.byteLength } };
     }
-    const values = parsed(one.value());
+    const values = parseExactly(one.value());
     if (values === null) throw new Error(`${name}: expected JSON lists`);
     const shape = [];
     for (let inner = values; Array.isArray(inner); inner = inner[0]) shape.push(inner.length);
     return { name, datatype, shape, data: [values].flat(Infinity) };
   });
   const outputs = metadata.outputs.map(({ name }) => ({ name, parameters: { binary_data: false } }));
-  const header = new TextEncoder().encode(JSON.stringify({ inputs: described, outputs }));
+  const header = new TextEncoder().encode(writeExactly({ inputs: described, outputs }));
   return {
     body: new Blob([header, ...parts]),
     headers: { "Content-Type": "application/octet-stream", "Inference-Header-Content-Length": String(header.length) },
