@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from agent.cli.models.gateway_request import Endpoint, endpoint_of
 from agent.cli.serve.local_site import LocalSite
 from agent.cli.serve.site_settings import read_config
+from agent.cli.shared.reporting import note
 from agent.cli.shared.text_files import read_line
 from agent.config.address_detection import find_own_address
 from agent.config.sections.network import ListenSection
@@ -58,6 +59,8 @@ def open_access(site: LocalSite) -> Access:
     address = status.http
     if listen.http_host in (_ALL_IPV4, _ALL_IPV6):
         address = authority(find_own_address(is_ipv6=listen.http_host == _ALL_IPV6), given["http_port"])
+    if listen.http_host == _ALL_IPV6 and not status.http_certificate:  # HTTPS takes both (``persistent_listeners``)
+        note(f"atoll: at {_ALL_IPV6}, HTTP answers only over IPv6; for IPv4, give --host {_ALL_IPV4}")
     endpoint = endpoint_of(argparse.Namespace(config=site.folder.config, socket=None, url=None))
     url = f"{'https' if status.http_certificate else 'http'}://{address}"
     return Access(endpoint, url, token, replaces_token, listen.is_local)
