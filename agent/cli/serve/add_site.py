@@ -1,6 +1,6 @@
 """``atoll site add``: prints the command with which another machine becomes a site.
 
-That command has an ordinary join token. The site of ``atoll serve`` admits nobody at first, so it is opened before.
+Its join token replaces no running site. The site of ``atoll serve`` admits nobody at first, so it is opened before.
 """
 
 import argparse
@@ -9,7 +9,7 @@ import sys
 from dataclasses import replace
 
 from agent.cli.serve.opening import SiteOpening, find_local_site
-from agent.cli.shared.client import AdminClient
+from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.local_site_folder import LOCAL, LocalSiteFolder
 from agent.cli.shared.output import clean, print_json, span
@@ -43,7 +43,7 @@ def add_site(args: argparse.Namespace) -> int:
         SiteOpening(args, folder, client).carry_out()
 
     place = {"region": args.region or read_status(client).region, "tier": args.tier, "jurisdiction": args.jurisdiction}
-    created = CreatedToken.read(client.post("/1/tokens", {"name": args.name, **place, "ttl_s": args.ttl}))
+    created = _create_token(client, {"name": args.name, **place, "ttl_s": args.ttl})
     token = decode_token(created.token)
     if folder is not None:
         token = _with_other_interfaces(token, folder)
@@ -63,6 +63,20 @@ def add_site(args: argparse.Namespace) -> int:
     print(f"Models and requests may then go to {args.jurisdiction}, unless a residency label keeps them away.")
     _print_network(token, folder, addresses)
     return 0
+
+
+def _create_token(client: AdminClient, wanted: Json) -> CreatedToken:
+    try:
+        return CreatedToken.read(client.post("/1/tokens", {**wanted, "is_for_new_site": True}))
+    except UsageError as error:
+        if "unknown key 'is_for_new_site'" not in error.what:
+            raise
+    print(
+        f"warning: the site runs an earlier release, so this token replaces any site that is called {wanted['name']}"
+        " when it is used",
+        file=sys.stderr,
+    )
+    return CreatedToken.read(client.post("/1/tokens", wanted))
 
 
 def _check_name(client: AdminClient, name: str) -> bool:

@@ -445,7 +445,7 @@ class CertificateRenewal:
             if identity.site not in members and identity.not_after < now and not self._identities.is_gone(identity.site)
         ]
 
-    def checks(self, members: Collection[object]) -> Iterator[Finding]:
+    def checks(self) -> Iterator[Finding]:
         """Whether the certificate keeps this site out of the mesh."""
         problem, remedy = (
             self.problem(),
@@ -457,7 +457,8 @@ class CertificateRenewal:
         yield Finding("renewal", problem_if(problem), problem or good, remedy)
         if self._users is not None and (refusals := self._users.client.refusals):
             where, said = next(reversed(refusals.items()))
-            evidence = f"{len(refusals)} of {len(members)} members refuse this site; {where} says: {said}"
+            # They are not counted, because a member may have refused at several of its addresses.
+            evidence = f"members refuse this site; {where} says: {said}"
             yield Finding("refusals", "problem", evidence, readers=Audience.STATUS)
 
     def issuer_checks(self) -> Iterator[Finding]:

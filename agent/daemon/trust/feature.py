@@ -85,7 +85,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         renewing.start(users)
 
     def certificate_checks() -> Iterator[Finding]:
-        return renewing.checks(site.swim.members())
+        return renewing.checks()
 
     async def status() -> TrustStatus:
         return TrustStatus(certificate=renewing.summary(), trust=admin.summary())

@@ -78,6 +78,8 @@ class TokenRequest(Struct):
     life_s: int = 0
     """How long the site's certificates live, seconds, at most 14 days; 0: 14 days."""
     is_for_recovery: bool = False
+    is_for_new_site: bool = False
+    """See ``TokenRow``."""
 
 
 class JoinServer:
@@ -148,6 +150,8 @@ class JoinServer:
             named[identity.claims.name].append(identity.site)
         async with self._lock:
             await self._forget_expired(len(made))
+            for name in {request.name for request in requests if request.is_for_new_site}:
+                named[name] = [*await self._find_owners(name)]
             await self._save(*(replace(row, replaces=tuple(named[row.name][:REPLACES_MAX])) for _, row in made))
         return [text for text, _ in made]
 
@@ -174,7 +178,7 @@ class JoinServer:
             vocabulary=self._trust.jurisdictions,
             life_s=request.life_s,
         )
-        return text, replace(row, is_for_recovery=request.is_for_recovery)
+        return text, replace(row, is_for_recovery=request.is_for_recovery, is_for_new_site=request.is_for_new_site)
 
     async def join(self, body: bytes) -> bytes:
         """The packed reply to a packed request.
@@ -192,6 +196,8 @@ class JoinServer:
             if row is not None and not isinstance(outcome, Refused):
                 self._require_no_new_owner(row, joiner_of(request))
                 self._require_no_later_revocation(row)
+                if row.is_for_new_site:
+                    await self._require_unused_name(row, joiner_of(request))
             if changed is not None and changed != row:
                 await self._save(changed)
         if isinstance(outcome, Refused):
@@ -211,6 +217,24 @@ class JoinServer:
                     why=f"site {short(identity.site)} got it after this token was created",
                     mend="create a token for another name; or a new one for this name, to replace that site",
                 )
+
+    async def _require_unused_name(self, row: TokenRow, joiner: SiteId) -> None:
+        """Several tokens may be open for one name, and a site that was lost may have come back."""
+        running = self._records()
+        for site in await self._find_owners(row.name):
+            if site != joiner and (site in running or site not in row.replaces):
+                raise Refused(
+                    f"the name {row.name} is taken",
+                    why=f"site {short(site)} has it, and this machine would replace that site",
+                    mend="run `atoll site add` with another name, and join with its token",
+                )
+
+    async def _find_owners(self, name: str) -> set[SiteId]:
+        """Return the sites of this name, also those that were admitted here and have not been heard yet."""
+        admitted = {SiteId(row.spent_by) for row in await self._load_all() if row.name == name and row.spent_by}
+        unheard = admitted - {identity.site for identity in self._known()}
+        known = {identity.site for identity in self.known_sites() if identity.claims.name == name}
+        return known | (unheard - self._trust.revoked() - self._identities.retired())
 
     def _require_no_later_revocation(self, row: TokenRow) -> None:
         """Whoever has the revoked machine may have the token too."""
@@ -341,6 +365,9 @@ class JoinServer:
         rows = await read_rows(self._store, "SELECT row FROM tokens WHERE id = ?", token_id)
         return unpack(TokenRow, rows[0]["row"]) if rows else None
 
+    async def _load_all(self) -> list[TokenRow]:
+        return [unpack(TokenRow, row["row"]) for row in await read_rows(self._store, "SELECT row FROM tokens")]
+
     async def _save(self, *rows: TokenRow) -> None:
         await self._store.commit(
             [Put("tokens", {"id": row.token_id, "row": pack(row), "expires_at": row.expires_at}) for row in rows]
@@ -403,7 +430,7 @@ def living_records(site: Site) -> dict[SiteId, SiteRecord]:
 
 
 def _token_request(body: Mapping[str, Any]) -> TokenRequest:
-    known = ("name", "region", "tier", "jurisdiction", "roles", "ttl_s", "life_s", "is_for_recovery")
+    known = ("name", "region", "tier", "jurisdiction", "roles", "ttl_s", "life_s", "is_for_recovery", "is_for_new_site")
     if unknown := [key for key in body if key not in known]:
         raise UsageError(f"unknown key {unknown[0]!r}", why="known: " + ", ".join(known))
     for key in ("name", "region", "tier", "jurisdiction"):
@@ -436,6 +463,7 @@ def _token_request(body: Mapping[str, Any]) -> TokenRequest:
         ttl_s=float(ttl_s),
         life_s=life_s,
         is_for_recovery=body.get("is_for_recovery") is True,
+        is_for_new_site=body.get("is_for_new_site") is True,
     )
 
 

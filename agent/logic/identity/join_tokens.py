@@ -112,6 +112,8 @@ class TokenRow(Struct):
     """The sites that had the name when the token was created."""
     is_for_recovery: bool = omitted(default=False)
     """It ends when one of those is revoked. Other tokens do not, because scripts revoke a site that they replace."""
+    is_for_new_site: bool = omitted(default=False)
+    """It replaces only sites in ``replaces``, and those only while they do not run."""
 
 
 class IssuerProof(Struct):

@@ -108,6 +108,13 @@ def test_beyond_loopback_requests_need_a_token_that_outlasts_restarts(users):
     assert owner.serve(DOUBLE).told["token"] is None
 
 
+def test_all_addresses_of_ipv6_are_said_to_leave_out_ipv4(users):
+    owner, _ = users
+    serving = owner.serve(DOUBLE, "--host", "::")
+    assert "only over IPv6; for IPv4, give --host 0.0.0.0" in serving.errors
+    assert status_of(owner, "http://[::1]:8000", serving.told["token"]) == "200"
+
+
 def test_one_command_on_each_machine_makes_a_cluster_that_outlasts_restarts(users):
     one, two = users
     assert "start `atoll serve MODEL`" in one.atoll("site", "add", "paris").stderr
@@ -131,7 +138,9 @@ def test_one_command_on_each_machine_makes_a_cluster_that_outlasts_restarts(user
     assert not (one.folder / "state/identity/operator/passphrase").exists()
     assert one.atoll("trust", "group", "EU", "--passphrase-file", "passphrase").returncode == 0
 
+    spare = add(one, "paris")["token"]
     second = two.serve(*words)
+    assert "the name paris is taken" in one.atoll("serve", "--join", spare).stderr
     assert [(model["name"], model["state"]) for model in second.told["models"]] == [("double", "ready")]
     assert (second.ask(), status_of(two, second.told["url"], key)) == (DOUBLED, "200")
     both = {(status["name"], "DE"), ("paris", "FR")}

@@ -18,7 +18,6 @@ from agent.daemon.trust.certificate_renewal import CertificateRenewal, Certifica
 from agent.drivers.system import keystore
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused, Unreachable
-from agent.foundation.ids import SiteId
 from agent.logic.identity.certificates import issue_site, read_passport
 from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.identity.renewal_protocol import RenewalReply, make_renewal
@@ -228,7 +227,7 @@ async def test_the_doctor_is_told_of_an_issuer_whose_certificate_ends(
     hub = founded(tmp_path / "hub")
     one = world(hub)
     one.start(monkeypatch)
-    assert [found.severity for found in (*one.renewing.checks([]), *one.renewing.issuer_checks())] == ["ok", "ok"]
+    assert [found.severity for found in (*one.renewing.checks(), *one.renewing.issuer_checks())] == ["ok", "ok"]
     monkeypatch.setattr("agent.daemon.trust.certificate_renewal.ISSUER_WARNING_S", 10 * 365 * 86_400)
     (found,) = one.renewing.issuer_checks()
     assert (found.severity, found.scope) == ("problem", "cluster")
@@ -240,12 +239,11 @@ async def test_the_doctor_is_told_of_an_issuer_whose_certificate_ends(
 async def test_what_refusing_members_say_is_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     one = world(founded(tmp_path / "hub"))
     one.start(monkeypatch)
-    assert reasons_of(one.renewing.checks([])) == []
+    assert reasons_of(one.renewing.checks()) == []
     assert one.renewing._users is not None
     one.renewing._users.client.refusals["10.0.0.1:7411"] = "hub is retired"
-    assert reasons_of(one.renewing.checks([SiteId(bytes(32))])) == [
-        "1 of 1 members refuse this site; 10.0.0.1:7411 says: hub is retired"
-    ]
+    one.renewing._users.client.refusals["[fd00::1]:7411"] = "hub is retired"  # the same member
+    assert reasons_of(one.renewing.checks()) == ["members refuse this site; [fd00::1]:7411 says: hub is retired"]
     await one.renewing.stop()
 
 

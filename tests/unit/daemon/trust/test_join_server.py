@@ -153,3 +153,36 @@ async def test_the_successor_of_a_revoked_site_gets_its_former_names_unless_they
     parts = issuer.keys, issuer.trust, issuer.identities, issuer.store, issuer.joining.seeds
     issuer.joining = JoinServer(*parts, moves=lambda: [order])
     assert (await claims_from(issuer, await issuer.joining.create_token(REQUEST))).aliases == ("shop",)
+
+
+FOR_NEW_SITE = replace(REQUEST, is_for_new_site=True)
+
+
+@pytest.mark.parametrize("is_heard", [True, False])
+async def test_of_two_tokens_for_a_new_site_only_one_admits_a_machine(issuer, is_heard):
+    first, second = [await issuer.joining.create_token(FOR_NEW_SITE) for _ in range(2)]
+    ordinary = await issuer.joining.create_token(REQUEST)
+    request = await issuer.request(first)
+    passport = CertificateChain(unpack(JoinReply, await issuer.joining.join(request)).chain)
+    if is_heard:
+        issuer.identities.admit(passport, wall())
+    with pytest.raises(Refused, match="the name paris is taken"):
+        await claims_from(issuer, second)
+    assert await issuer.joining.join(request), "the first machine may ask again"
+    assert await claims_from(issuer, await issuer.joining.create_token(FOR_NEW_SITE)), "the first has never started"
+    replaced = (await claims_from(issuer, ordinary)).replaces
+    assert replaced == (read_passport(passport, issuer.keys.root).site,) * is_heard
+
+
+async def test_a_token_for_a_new_site_replaces_a_lost_one_unless_that_has_come_back(issuer: Issuer) -> None:
+    lost = joined(issuer.keys, issuer.folder / "paris")
+    issuer.identities.admit(lost.passport, wall())
+    records = {}
+    parts = issuer.keys, issuer.trust, issuer.identities, issuer.store, issuer.joining.seeds
+    issuer.joining = JoinServer(*parts, records=lambda: records)
+    token = await issuer.joining.create_token(FOR_NEW_SITE)
+    records[lost.site] = SiteRecord(lost.site, 1, 0, 1, "alive", Endpoint("10.0.0.2", 1, 2), 0.0, 1.0, (), bytes(8))
+    with pytest.raises(Refused, match="would replace that site"):
+        await claims_from(issuer, token)
+    records.clear()
+    assert (await claims_from(issuer, token)).replaces == (lost.site,)
