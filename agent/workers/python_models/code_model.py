@@ -18,7 +18,13 @@ from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import REQUIREMENTS
 from agent.logic.bundles.fixed_packages import FIXED
 from agent.logic.serving.error_responses import DeadlineExceeded, error_of
-from agent.logic.serving.python_function_signature import FUNCTION, MODELS, CodeSignature, formats_of, read_signature
+from agent.logic.serving.python_function_signature import (
+    FUNCTION,
+    MODELS,
+    CodeSignature,
+    advise_conversion,
+    read_signature,
+)
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.python_models.cancellation import Interruption, RequestCancelled, RequestOver
 from agent.workers.python_models.function_model import WHY_CHARS_MAX, CodeFailed, FunctionModel
@@ -29,7 +35,6 @@ from agent.workers.sandbox.out_of_memory import is_out_of_memory
 LOAD_S_MAX = 300.0
 """Time for running the source and the golden question: a small machine imports PyTorch in a minute."""
 _CONFINED = "The code of models has no network, starts no programs and processes, and writes no files."
-_CONVERTERS = {"table": "pd.DataFrame", "series": "pd.Series"}
 _END = object()
 _RETRYABLE = (429, 503, 504)
 """Statuses of a called model that are passed on, because the client may try again."""
@@ -77,15 +82,6 @@ class CodeModel(FunctionModel):
         if (error.name or "").partition(".")[0] in {*FIXED.values()} - {"google"}:  # other packages share that name
             return here
         return f"name its package in {REQUIREMENTS} in the model's directory, and push that; or, at each site, {here}"
-
-    def _advise_conversion(self) -> str:
-        """Return how the code gets the objects of pandas that it declares.
-
-        Atoll cannot convert them, because code of earlier releases relies on getting the JSON value.
-        """
-        formats = formats_of(self.signature)
-        lines = [f"{name} = {_CONVERTERS[kind]}({name})" for name, kind in formats.items() if kind in _CONVERTERS]
-        return f"a type of pandas as annotation gives plain JSON; convert it with {'; '.join(lines)}" if lines else ""
 
     def _declare(self, name: str, version: str) -> CodeSignature:
         return read_signature(self._answer, name, version)
@@ -163,7 +159,9 @@ class CodeModel(FunctionModel):
             if isinstance(error, ModelCallFailed) and error.status in _WITHOUT_DATA:
                 what = f"the code of model {self._name!r} failed{where}: {error}"
             may_lack_conversion = isinstance(error, AttributeError | TypeError)
-            raise CodeFailed(what, error, mend=self._advise_conversion() if may_lack_conversion else "") from None
+            raise CodeFailed(
+                what, error, mend=advise_conversion(self.signature) if may_lack_conversion else ""
+            ) from None
 
     def _log(self, error: BaseException) -> str:
         """Print an exception of the code; return where it happened."""

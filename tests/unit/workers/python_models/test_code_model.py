@@ -22,6 +22,7 @@ from agent.workers.python_models.code_model import CodeModel
 from agent.workers.python_models.model_to_model_calls import ModelCallClient
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
 from agent.workers.runtime.smoke_tests import check_golden
+from tests.tidy.examples import examples
 
 Load = Callable[[str], CodeModel]
 
@@ -187,6 +188,17 @@ def test_a_type_of_pandas_gives_plain_json_and_the_error_says_how_to_convert_it(
         ask(load(f"{head}    return rows.shape"), **inputs)
     with pytest.raises(RunFailed, match=r"ZeroDivisionError$"):
         ask(load(f"{head}    return 1 / 0"), **inputs)
+
+
+@pytest.mark.system
+def test_the_manuals_function_for_tables_takes_a_record_and_refuses_what_is_no_table(load: Load) -> None:
+    blocks = (block for block in examples() if block.page == "docs/publish/python-models.md")
+    model = load(next(block.text for block in blocks if "pd.DataFrame" in block.text))
+    for table in ({"a": 3}, [{"a": 3}], {"a": [3]}):
+        assert json.loads(ask(model, rows=json.dumps(table))[0][0]) == [{"a": 3, "doubled": 6}]
+    for other in (5, "text", None, [1, 2], [{"a": 1}, 2], {"a": [1], "b": []}, {"b": 1}, {"a": "x"}, [{"a": [1]}]):
+        with pytest.raises(UsageError, match="send a table"):
+            ask(model, rows=json.dumps(other))
 
 
 def test_the_package_that_code_lacks_is_to_be_installed(load: Load) -> None:
