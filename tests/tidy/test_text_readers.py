@@ -181,6 +181,7 @@ MACHINES = {
     "features/language/workers/fine_tuned/conversion.py": {"convert_generator", "_json"},
     "features/pipelines/workers/fine_tuned/publisher.py": {"PipelinePublisher.convert"},
     "features/pipelines/workers/detector.py": {"Frames.__init__"},
+    "features/language/cli/causal_lm_recipe.py": {"TransformersCausalLm.make_bundle"},
     "features/pipelines/cli/detector_recipe.py": {"TransformersDetector.make_bundle"},
     "cli/jobs/submit.py": {"_upload"},
     # wheels, and what pip writes
