@@ -172,7 +172,6 @@ MACHINES = {
     "cli/models/infer.py": {"_read"},  # for a model: a file of any kind
     "client/values.py": {"_file"},  # likewise
     "cli/models/model_files.py": {"_opened"},  # models and data sets: no text
-    "cli/jobs/base_model_checks.py": {"_write_for_trainer"},
     "workers/training/hugging_face/base_files.py": {"_map_without_reserve.from_file"},
     "drivers/model_files/file_parts.py": {"_Reader.readinto"},
     "cli/jobs/base_folder_packing.py": {"write_stand_in", "with_settings"},
