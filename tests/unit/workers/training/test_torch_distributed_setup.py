@@ -9,7 +9,7 @@ from agent.workers.training import torch_distributed_setup
 
 
 def test_a_system_without_namespaces_is_named_with_the_remedy(monkeypatch):
-    def refuses() -> None:
+    def refuses(_shared_bytes) -> None:
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
     monkeypatch.setattr(torch_distributed_setup, "make_network", refuses)
