@@ -16,6 +16,7 @@ from agent.wire.catalog_documents import ModelVersion
 
 ME, PARIS = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
 MODEL, UPDATE, UNKNOWN = Digest(b"m" * 32), Digest(b"u" * 32), Digest(b"x" * 32)
+SHARD = Digest(b"s" * 32)
 
 
 class Log:
@@ -51,6 +52,7 @@ def site() -> Any:
         identity=called(ME),
         identities=SimpleNamespace(known=called, groups=()),
         versions=SimpleNamespace(all_versions=lambda: versions),
+        site_blobs=SimpleNamespace(dataset_claims={SHARD: SimpleNamespace(owner="corpus")}),
         site_jobs=SimpleNamespace(machines={JobId("digits-1"): job}),
     )
 
@@ -71,11 +73,11 @@ async def test_who_asks_again_pays_for_new_entries_only(monkeypatch: pytest.Monk
         await admin.answer({"since": "yesterday"}, "")
 
 
-@pytest.mark.parametrize(("digest", "owner"), [(MODEL, "m:1"), (UPDATE, "digits-1"), (UNKNOWN, "")])
+@pytest.mark.parametrize(("digest", "owner"), [(MODEL, "m:1"), (UPDATE, "digits-1"), (SHARD, "corpus"), (UNKNOWN, "")])
 def test_a_blob_is_named_by_what_it_belongs_to(digest: Digest, owner: str) -> None:
     found = complete_decision(site(), Decision("blob", digest.hex(), PARIS, (), 1))
     assert (found.detail, found.name) == (owner, "paris")
-    assert found.content == {MODEL: "model", UPDATE: "update", UNKNOWN: ""}[digest]
+    assert found.content == {MODEL: "model", UPDATE: "update", SHARD: "dataset", UNKNOWN: ""}[digest]
 
 
 def test_a_shared_file_is_not_named_by_a_model_that_the_receiver_may_not_have():

@@ -75,7 +75,7 @@ def test_the_base_is_fetched_where_the_code_may_run_and_the_site_waits_for_it():
     assert of(site.start().run_to(60.0), FetchBlob) == []
     site.around.runs = True
     (fetch,) = of(site.step(LookAgain()) + site.run_to(61.0), FetchBlob)
-    assert (fetch.digest, fetch.bytes_max) == (BASE, 8 << 30)
+    assert (fetch.digest, fetch.bytes_max) == (BASE, 256 << 30)
     assert asked(site.run_to(90.0), Prepare) == [], "it cannot aggregate without the base"
     site.around.held.add(BASE)
     site.step(BlobStored(BASE))
