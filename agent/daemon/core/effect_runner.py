@@ -68,6 +68,7 @@ from agent.logic.training.safetensors_header import HEAD_BYTES_MAX, OLDER_FILE_B
 from agent.logic.training.shard_selection import shared_data_of
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
+    Interrupted,
     LocalData,
     RowDryRunReply,
     TrainProgress,
@@ -666,7 +667,7 @@ class EffectRunner:
                 self._stored(digest, *parts)
         except (AtollError, OSError) as error:
             is_final = isinstance(error, AttemptFailed) and error.is_final
-            _job_log.warning("job %s: no update for round %d: %s", the_job.id, effect.round, error)
+            _job_log.log(_level_of(error), "job %s: no update for round %d: %s", the_job.id, effect.round, error)
             summary, cause = (summary_of(error), cause_of(error)) if is_final else self._summary_and_cause(error)
             event = job.AttemptEnded(
                 effect.round, full_text(error), summary, is_final, cause, await self._trainers.report(the_job)
@@ -694,7 +695,7 @@ class EffectRunner:
             is_secure = effect.job.privacy.secure_sum
             event = await self._sums.kept_metrics(effect, plain) if is_secure else plain
         except (AtollError, OSError) as error:
-            _job_log.warning("job %s: the result was not evaluated here: %s", effect.job.id, error)
+            _job_log.log(_level_of(error), "job %s: the result was not evaluated here: %s", effect.job.id, error)
         self._feed(JobEventReceived(effect.job.id, event))
 
     async def _check(self, effect: job.Check) -> None:
@@ -710,7 +711,9 @@ class EffectRunner:
             )
             event = job.Checked(effect.model, "differs" if difference else "agrees", difference, fallback, rows)
         except (AtollError, OSError) as error:
-            _job_log.warning("job %s: the exported model was not evaluated here: %s", effect.job.id, error)
+            _job_log.log(
+                _level_of(error), "job %s: the exported model was not evaluated here: %s", effect.job.id, error
+            )
             event = job.Checked(effect.model, "failed", summary_of(error))
         self._feed(JobEventReceived(effect.job.id, event))
 
@@ -753,7 +756,7 @@ class EffectRunner:
         except (AtollError, OSError) as error:
             rejected = error.rejected if isinstance(error, UpdatesRejected) else ()
             culprits = tuple(updates[index].part for index, _ in rejected)
-            _job_log.warning("job %s: %s failed: %s", effect.job.id, type(effect).__name__, error)
+            _job_log.log(_level_of(error), "job %s: %s failed: %s", effect.job.id, type(effect).__name__, error)
             summary, cause = self._summary_and_cause(error)
             event = job.WorkFailed(effect.token, summary, culprits, cause, full_text(error))
         self._feed(JobEventReceived(effect.job.id, event))
@@ -807,6 +810,11 @@ class EffectRunner:
         """Call ``changed`` whenever a model's state may have changed; call the result to stop."""
         self._model_watchers.add(changed)
         return lambda: self._model_watchers.discard(changed)
+
+
+def _level_of(error: Exception) -> int:
+    """Work that this site has stopped itself, as for a pause, is no reason for a warning."""
+    return logging.INFO if isinstance(error, Interrupted) else logging.WARNING
 
 
 def _start_of(path: Path) -> bytes:

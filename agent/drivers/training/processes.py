@@ -692,6 +692,7 @@ class Trainers:
         self.shard_folders.release(job_id)
         self._starting = {token: job for token, job in self._starting.items() if job != job_id}
         workers = [worker for worker, job in self._single_use.items() if job == job_id]
+        self._single_use = {worker: job for worker, job in self._single_use.items() if job != job_id}
         if (slot := self._slots.pop(job_id, None)) is not None and slot.trainer is not None:
             workers += slot.trainer.workers
         for worker in workers:
@@ -793,8 +794,8 @@ class Trainers:
                 )
                 yield trainer
             except AttemptFailed as error:
-                is_stopped = self._is_closed or self._slots.get(job.id) is not slot
-                if job.privacy.epsilon and is_stopped:
+                is_released = not self._is_closed and self._slots.get(job.id) is not slot
+                if is_released or (job.privacy.epsilon and self._is_closed):
                     raise Interrupted from None
                 if not isinstance(error, OutOfMemory):
                     raise
@@ -837,6 +838,8 @@ class Trainers:
         """
         try:
             yield
+        except Interrupted:
+            raise
         except AttemptFailed as error:
             if self._is_at_site and data is not None and not error.withheld:
                 log, line = (self.locate_folder(job.id) / folder).with_suffix(".log"), f"error: {error}"
@@ -898,9 +901,13 @@ class Trainers:
         try:
             self._check_open()
             if is_released:
-                raise AttemptFailed("the job was released while its trainer started")
+                raise Interrupted  # noqa: TRY301 - the process must be ended below
             yield trainer
-        except OutOfMemory as error:
+        except AttemptFailed as error:
+            if worker not in self._single_use:
+                raise Interrupted from None
+            if not isinstance(error, OutOfMemory):
+                raise
             self._check_open()
             raise self.memory.with_remedy(error) from None
         finally:

@@ -34,7 +34,7 @@ from agent.logic.site.site_events_and_effects import (
     SiteEvent,
 )
 from agent.logic.training.egress_policy import withhold
-from agent.logic.training.trainer_messages import AttemptFailed, UpdatesRejected
+from agent.logic.training.trainer_messages import AttemptFailed, Interrupted, UpdatesRejected
 from agent.wire.catalog_documents import Privacy
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Done, Have, Reply, Summand
@@ -252,6 +252,15 @@ async def test_a_full_disk_is_named_unless_the_attempt_must_not_be_repeated(rig,
     (ended,) = await rig.settled()
     assert (ended.event.summary == "its disk is full") == is_named
     assert ended.event.cause == ("" if is_named else kind.get("cause", ""))
+
+
+@pytest.mark.parametrize(("error", "level"), [(Interrupted(), "INFO"), (AttemptFailed("it failed"), "WARNING")])
+async def test_training_that_the_site_has_stopped_itself_is_no_warning(rig, caplog, error, level):
+    caplog.set_level("INFO", "atoll.jobs")
+    rig.trainers.error = error
+    rig.effect_runner.perform(job.Train(JOB, 1, await rig.blobs.put_bytes(b"x")))
+    await rig.settled()
+    assert [record.levelname for record in caplog.records if "no update" in record.message] == [level]
 
 
 async def test_a_disk_that_fails_a_fetch_ends_the_fetch_and_nothing_else(
