@@ -165,6 +165,8 @@ class RoundSteps:
         return IteratedSource(data, iteration, self._positions, None if has_length else self._job.epochs)
 
     def _loop(self, source: BatchSource) -> Iterator[Batch]:
+        if not self.drawn:  # a new trainer may have taken longer than a short round to shard and make its optimizer
+            self._began_at = time.monotonic()
         while not self._is_over(source):
             batch = source.take()
             if not source.is_same_at_all_ranks and is_true_at_any_rank(self._rank, is_true=batch is None):
