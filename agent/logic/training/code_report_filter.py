@@ -58,6 +58,22 @@ NO_LOOP: Final = "the job's steps, seconds and shared samples come from run.batc
 NO_BATCH: Final = (
     "train has drawn no batch: loop over run.batches(data), with data that are not empty and no used-up generator"
 )
+PROCESSES_DIFFER: Final = (
+    "the site's processes have trained different parameters: begin train with `model = run.parallelize(model)`, and"
+    " call that model"
+)
+OTHER_PARAMETERS: Final = (
+    "the optimizer's steps have not changed the model: make it from model.parameters() after run.parallelize, and call"
+    " loss.backward() before optimizer.step()"
+)
+NEVER_CHANGED: Final = (
+    "train draws batches, but does not change the model: call loss.backward() and optimizer.step(), with a learning"
+    " rate above 0"
+)
+SCHEDULER_OUT_OF_STEP: Final = (
+    "step a kept scheduler once for each batch, or tell run.keep its step, as in"
+    " run.keep(name, make, step=run.round - 1)"
+)
 RUN_WITH_EPSILON: Final = (
     "with epsilon, train cannot take run, because nothing that has seen the rows may outlive its round"
 )
@@ -168,6 +184,10 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
         NEEDS_RUN,
         NO_LOOP,
         NO_BATCH,
+        PROCESSES_DIFFER,
+        OTHER_PARAMETERS,
+        NEVER_CHANGED,
+        SCHEDULER_OUT_OF_STEP,
         RUN_WITH_EPSILON,
         NOT_SCORES,
         NO_PREDICTION,

@@ -32,6 +32,7 @@ from agent.workers.training.run import Run
 from agent.workers.training.shared_samples import SharedSamples
 from agent.workers.training.site_arguments import site_arguments
 from agent.workers.training.torch_distributed_setup import connect, process_group_for
+from agent.workers.training.training_check import TrainingCheck
 
 RESTARTED = "round {}: this site has nothing from earlier rounds, so run.keep makes its objects anew"
 
@@ -91,6 +92,7 @@ class LocalRounds:
         self.earlier = EarlierModels(keeps_state=not job.privacy.epsilon)
         device = torch.device("cuda", rank.local) if self.takes_run and torch.cuda.is_available() else "cpu"
         self.run = Run(rank, torch.device(device))
+        self._check = TrainingCheck(rank)
         self._iterations: dict[int, Iteration] = {}
         self._last_round = 0
 
@@ -188,7 +190,11 @@ class LocalRounds:
         if self.run.is_restarted and self._rank.number == 0:
             print(RESTARTED.format(steps.round))  # noqa: T201 - into the job's log
         more = site_arguments(self._own, checkpoint, steps.round) | {RUN: self.run}
-        self._own(attempt.model, attempt.data, **more | self._code.arguments)
+        with self._check.watching(attempt.model):
+            self._own(attempt.model, attempt.data, **more | self._code.arguments)
+        self.run.end_round()
+        if self.earlier.find_trained() is None:  # otherwise the trainer trains that model again
+            self._check.check(attempt.model, steps.drawn)
 
     def _train_for_epochs(self, attempt: Attempt, checkpoint: Path) -> Outcome:
         model, processes = attempt.model, Processes(self._rank.number, self._rank.processes)

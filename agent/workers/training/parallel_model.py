@@ -5,12 +5,13 @@ Sources: PyTorch 2.13, ``torch.distributed.fsdp.fully_shard`` and ``torch.nn.par
 
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import torch
 from torch import Tensor, distributed, nn
 from torch.nn.parallel import DistributedDataParallel
+from torch.optim import Optimizer
 
 from agent.drivers.system.compiler_lookup import find_missing_tools
 from agent.logic.training.code_report_filter import NO_COMPILER
@@ -79,6 +80,21 @@ def parallelize(
             wrapper = Replicated(model.to(device), find_unused_parameters=find_unused_parameters)
     vars(model)[_PREPARED] = options, wrapper  # not by ``setattr``, which would make the wrapper a submodule
     return model if wrapper is None else wrapper
+
+
+def follow_parameters(optimizer: Optimizer, names: Mapping[Any, str], model: nn.Module) -> None:
+    """Give an optimizer the shards that have replaced its parameters; ``names``: those of the replaced parameters.
+
+    Raises:
+        ValueError: it has a state, which fits only the whole parameters.
+    """
+    current = dict(model.named_parameters())
+    for group in optimizer.param_groups:
+        for place, earlier in enumerate(group["params"]):
+            parameter = current.get(names.get(earlier, ""), earlier)
+            if parameter is not earlier and optimizer.state.get(earlier):
+                raise ValueError("the optimizer has a state for the unsharded model; make it after run.parallelize")
+            group["params"][place] = parameter
 
 
 def is_placed(model: nn.Module) -> bool:

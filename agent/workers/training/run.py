@@ -8,8 +8,10 @@ from torch import Tensor, nn
 
 from agent.logic.training.trainer_messages import Rank
 from agent.workers.training.batch_forms import moved_to
-from agent.workers.training.parallel_model import parallelize
+from agent.workers.training.kept_objects import KeptObjects
+from agent.workers.training.parallel_model import follow_parameters, parallelize
 from agent.workers.training.round_steps import RoundSteps
+from agent.workers.training.sharded_tensors import reshard
 
 KeptT = TypeVar("KeptT")
 
@@ -23,7 +25,7 @@ class Run:
         self.rank, self.processes = rank.number, rank.processes
         self.is_restarted = False
         """The job is past its first round, but this process has kept nothing."""
-        self._kept: dict[str, Any] = {}
+        self._kept = KeptObjects()
         self._round: RoundSteps | None = None
 
     @property
@@ -56,14 +58,16 @@ class Run:
         """The pass over the data that the current batch is from, counted from 0."""
         return self._current().epoch
 
-    def keep(self, name: str, make: Callable[[], KeptT]) -> KeptT:
-        """Return the object of this name; ``make`` is called only if this process does not have it yet."""
+    def keep(self, name: str, make: Callable[[], KeptT], *, step: int | None = None) -> KeptT:
+        """Return the object of this name; ``make`` is called if this process does not have it yet.
+
+        A scheduler of the learning rate is brought to ``step``, by default the global one, and is made again when the
+        job is extended.
+        """
         given: object = make  # the job's code may pass anything
         if not callable(given) or isinstance(given, nn.Module):
             raise TypeError(f"run.keep needs a function that makes the object: write run.keep({name!r}, lambda: ...)")
-        if name not in self._kept:
-            self._kept[name] = make()
-        kept: KeptT = self._kept[name]
+        kept: KeptT = self._kept.get(name, make, step)
         return kept
 
     def batches(self, data: Any, size: int | None = None) -> Iterator[Any]:
@@ -71,6 +75,7 @@ class Run:
 
         ``size``: the samples of a step, in all processes together; None: the job's ``batch``.
         """
+        self._kept.begin_loop()
         batches = self._current().draw(data, size)
         if self.device.type == "cpu":
             return (batch.value for batch in batches)
@@ -85,16 +90,26 @@ class Run:
 
     def parallelize(self, model: nn.Module, **options: bool) -> nn.Module:
         """Spread the model over the site's processes, and return the module to train; see ``parallelize``."""
-        return parallelize(model, self.device, **options)
+        reshard(model)  # optimizers have the shards, not the whole copies of a forward pass
+        names = {parameter: name for name, parameter in model.named_parameters()}
+        parallel = parallelize(model, self.device, **options)
+        for optimizer in self._kept.optimizers:
+            follow_parameters(optimizer, names, model)
+        return parallel
 
     def begin_round(self, steps: RoundSteps) -> None:
         """For the trainer: begin an attempt at a round."""
         self.is_restarted = self._round is None and steps.round > 1
         self._round = steps
+        self._kept.begin_round(steps)
+
+    def end_round(self) -> None:
+        """For the trainer: ``train`` has returned; raises as ``KeptObjects.end_round``."""
+        self._kept.end_round()
 
     def forget(self) -> None:
         """For the trainer: drop all that is kept."""
-        self._kept.clear()
+        self._kept = KeptObjects()
         self._round = None
 
     def _current(self) -> RoundSteps:

@@ -1,5 +1,6 @@
 """A ``train`` with ``run`` in a trainer of two confined processes."""
 
+import asyncio
 import json
 from dataclasses import replace
 
@@ -13,11 +14,13 @@ from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import JobId
 from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
-from agent.logic.training.trainer_messages import LocalData
+from agent.logic.training.code_report_filter import OTHER_PARAMETERS, PROCESSES_DIFFER
+from agent.logic.training.trainer_messages import AttemptFailed, Interrupted, LocalData
 from tests.unit.workers.recipes_bench import JOB
 
 pytestmark = [pytest.mark.process, pytest.mark.asyncio(loop_scope="module")]
 
+JOB_ID = JobId("kept-00000001")
 MODEL = """
 import json, time, torch
 from pathlib import Path
@@ -46,6 +49,17 @@ def train(model, data, run):
         run.report(loss=loss, tokens=10 * len(inputs))
     note(run, seen)
 """
+PORTED = """
+def train(model, data, run):
+    make = lambda: torch.optim.SGD(model.parameters(), lr=0.1)
+    {before}
+    optimizer = run.keep("optimizer", make)
+    {after}
+    for inputs, targets in run.batches(data):
+        nn.functional.mse_loss(model(inputs), targets).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+"""
 UNEQUAL = """
 def train(model, data, run):
     if run.round == 1:  # the second process's clock runs ahead
@@ -73,7 +87,7 @@ async def site(tmp_path_factory):
 async def train(site, folder, source, rounds, processes=2, **keys):
     """Return the first parameters, the last round's result, and what each round and process has noted."""
     trainers, data = site
-    job = replace(JOB, id=JobId("kept-00000001"), recipe="code", code=bytes(32), epochs=1, batch=4, **keys)
+    job = replace(JOB, id=JOB_ID, recipe="code", code=bytes(32), epochs=1, batch=4, **keys)
     code = JobFiles(folder / "bundle")
     files = (SourceFile("job.py", (MODEL + source).encode()),)
     code.code.write_bytes(CodeBundle("job.py", files, processes=processes).packed())
@@ -115,3 +129,37 @@ async def test_the_default_loop_gives_two_processes_the_result_of_one(site, tmp_
     _, together, work, _ = await train(site, tmp_path, "", 2, round_steps=3)
     torch.testing.assert_close(together, alone)
     assert (work.amount, work.steps) == (12, 3)
+
+
+@pytest.mark.parametrize(
+    ("before", "summary"),
+    [
+        ("pass", PROCESSES_DIFFER),
+        ("run.parallelize(model)", PROCESSES_DIFFER),
+        ("made = make(); run.parallelize(model, shard=True); make = lambda: made", OTHER_PARAMETERS),
+    ],
+    ids=["no parallelize", "its result is dropped", "an optimizer of the unsharded model"],
+)
+async def test_a_round_that_would_lose_samples_fails(site, tmp_path, before, summary):
+    with pytest.raises(AttemptFailed) as raised:
+        await train(site, tmp_path, PORTED.format(before=before, after="pass"), 1, round_steps=3)
+    await site[0].release(JOB_ID)
+    assert (raised.value.summary, raised.value.cause) == (summary, "code")
+
+
+async def test_a_kept_optimizer_may_be_made_before_the_model_is_sharded(site, tmp_path):
+    source = PORTED.format(before="pass", after="model = run.parallelize(model, shard=True)")
+    _, alone, _, _ = await train(site, tmp_path, source, 2, processes=1, round_steps=3)
+    _, together, _, _ = await train(site, tmp_path, source, 2, round_steps=3)
+    torch.testing.assert_close(together, alone)
+
+
+async def test_a_pause_is_not_blamed_on_the_code(site, tmp_path):
+    source = "def train(model, data, run):\n    note(run, 1)\n    time.sleep(600)"
+    training = asyncio.create_task(train(site, tmp_path, source, 1, processes=1))
+    while not (training.done() or [*site[0].locate_folder(JOB_ID).glob("work/seen-*")]):  # noqa: ASYNC110 - a file
+        await asyncio.sleep(0.02)
+    await site[0].release(JOB_ID, is_paused=True)
+    with pytest.raises(Interrupted):
+        await training
+    await site[0].release(JOB_ID)

@@ -13,7 +13,8 @@ from tests.unit.workers.training.rounds_bench import ROWS, Site, assert_same, re
 ADAMW = """
 def train(model, data, run):
     optimizer = run.keep("optimizer", lambda: torch.optim.AdamW(model.parameters(), lr=0.05))
-    scheduler = run.keep("scheduler", lambda: torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 12))
+    make = lambda: torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 12)
+    scheduler = run.keep("scheduler", make, step=None if EVERY == 1 else run.step // EVERY)
     for inputs, targets in run.batches(data):
         seen.append((inputs, targets))
         loss = loss_of(model, inputs, targets)
@@ -323,3 +324,16 @@ def train(model, data, run):
     site = Site(tmp_path, code + more)
     assert "error" in dict(site.train(1).metrics)
     assert site.ask(ExportRequest("model.onnx"), "1").answers == ("predict" if more else "outputs")
+
+
+def test_what_train_does_before_its_first_batch_does_not_shorten_a_timed_round(tmp_path, monkeypatch):
+    code = """
+def train(model, data, run):
+    seen.extend(["a second of preparation"] * 20)
+    for _ in run.batches(data):
+        seen.append("a second of training")
+"""
+    site = Site(tmp_path, code, round_seconds=10.0)
+    monkeypatch.setattr("time.monotonic", lambda: 1e9 + len(site.seen))
+    work = site.train(1).work
+    assert (work.steps, work.seconds) == (10, 10.0)
