@@ -2,6 +2,9 @@
 
 A blob being stored is an ``IncomingBlob`` file, which becomes the blob or is deleted. A blob being fetched is a
 ``PartialFile``, which stays until it is complete. Both are synchronous and run in threads.
+
+A blob keeps its file when it is stored again or repaired. The sandbox of a trainer or model admits that file by its
+inode, and could not open another one of the same name.
 """
 
 import contextlib
@@ -46,6 +49,7 @@ class BlobFiles:
         self.room = BlobQuota((self.data, self.partial), reserve_bytes=reserve_bytes, bytes_max=bytes_max)
         self._marked: set[Digest] = set()
         self._removing = threading.Lock()
+        self._promoting = threading.Lock()
 
     def is_held(self, digest: Digest) -> bool:
         """Whether the blob is complete here."""
@@ -112,9 +116,14 @@ class BlobFiles:
         return self.partial / f"{name_of(digest)}.map"
 
     def promote(self, file: Path, digest: Digest) -> None:
-        """Rename a flushed file to the complete blob, durably."""
+        """Rename a flushed file to the complete blob, durably; delete it if the blob is complete already."""
         self.room.move(file.name, name_of(digest))
-        file.rename(self.data / name_of(digest))
+        with self._promoting:
+            is_surplus = self.is_held(digest)
+            if not is_surplus:
+                file.rename(self.data / name_of(digest))
+        if is_surplus:
+            file.unlink(missing_ok=True)
         synced(self.data)
         self.map_path(digest).unlink(missing_ok=True)
 
@@ -203,10 +212,10 @@ class IncomingBlob:
                 linux_calls.start_write_back(self._file.fileno())
 
     def publish(self) -> Digest:
-        """Flush and rename the file; return the blob's digest."""
-        if self._is_closed:
-            raise Refused("the blob was not stored", why="its stream ended early")
-        encoded = encode(self._manifest.finish())
+        """Make the file the blob, or repair the blob that is here with it; return the digest."""
+        self._require_open()
+        manifest = self._manifest.finish()
+        encoded = encode(manifest)
         digest = digest_of(encoded)
         self._files.cancel_removal(digest)
         with contextlib.suppress(NotFound, Corruption):
@@ -214,9 +223,45 @@ class IncomingBlob:
         with as_store_fault("a blob cannot be stored"):
             os.fsync(self._file.fileno())
             self._files.keep_manifest(digest, encoded)
-            # This also replaces an existing blob, whose data may be damaged.
+            self._keep_earlier_file(digest, manifest)
             self._files.promote(self._path, digest)
         return digest
+
+    def _require_open(self) -> None:
+        if self._is_closed:
+            raise Refused("the blob was not stored", why="its stream ended early")
+
+    def _keep_earlier_file(self, digest: Digest, manifest: Manifest) -> None:
+        """Make the file that the blob has had so far complete and intact, or else delete it."""
+        complete, demoted = self._files.data / name_of(digest), self._files.partial / name_of(digest)
+        if complete.is_file():
+            try:
+                self._repair(complete, manifest)
+            except OSError:
+                self._require_open()
+                complete.unlink(missing_ok=True)
+            return
+        with contextlib.suppress(OSError):
+            if not _has_holes(demoted):  # filling those of an unfinished fetch would take the space twice
+                self._repair(demoted, manifest)
+                self._files.promote(demoted, digest)
+
+    def _repair(self, path: Path, manifest: Manifest) -> None:
+        """Overwrite the chunks of that file which are damaged."""
+        with path.open("rb", buffering=0) as file:
+            intact = ChunkSet(len(manifest.chunks), _intact_chunks(file, manifest, lambda: self._is_closed))
+            self._require_open()
+            if len(intact) == len(manifest.chunks) and os.fstat(file.fileno()).st_size == manifest.bytes:
+                return
+        with self._path.open("rb") as source, path.open("r+b", buffering=0) as file:
+            for index in range(len(manifest.chunks)):
+                if index not in intact:
+                    self._require_open()
+                    source.seek(manifest.offset(index))
+                    file.seek(manifest.offset(index))
+                    _write_all(file, source.read(manifest.length(index)))
+            os.ftruncate(file.fileno(), manifest.bytes)
+            os.fsync(file.fileno())
 
 
 class PartialFile:
@@ -361,6 +406,12 @@ def _write_all(file: BinaryIO, data: bytes | bytearray | memoryview) -> None:
     view = memoryview(data)
     while view:
         view = view[file.write(view) :]
+
+
+def _has_holes(path: Path) -> bool:
+    with path.open("rb", buffering=0) as file:
+        size = os.fstat(file.fileno()).st_size
+        return size > 0 and os.lseek(file.fileno(), 0, os.SEEK_HOLE) < size
 
 
 def file_chunks(path: Path, wanted: range | None = None) -> Iterator[bytes]:

@@ -1,3 +1,5 @@
+import errno
+import os
 from contextlib import closing
 from pathlib import Path
 
@@ -35,6 +37,69 @@ def test_an_incoming_file_becomes_the_blob(files: BlobFiles) -> None:
     assert (files.data / DIGEST.hex()).read_bytes() == b"".join(PIECES)
     assert files.read_manifest(DIGEST) == ENCODED
     assert list(files.incoming.iterdir()) == []
+
+
+def store(files):
+    with closing(IncomingBlob(files, 1 << 30)) as incoming:
+        for piece in PIECES:
+            incoming.add(piece)
+        return files.data / incoming.publish().hex()
+
+
+def assert_is_the_blob(files, opened):
+    """A sandbox admits a file by its inode, so a process can open the blob again only while that stays."""
+    path = files.data / DIGEST.hex()
+    assert os.path.samestat(os.fstat(opened.fileno()), path.stat())
+    assert path.read_bytes() == b"".join(PIECES)
+    assert [*files.incoming.iterdir(), *files.partial.iterdir()] == []
+    assert files.room.used_bytes == MANIFEST.bytes
+
+
+def test_a_blob_that_is_stored_again_stays_untouched(files):
+    path = store(files)
+    os.utime(path, ns=(1, 1))
+    with path.open("rb") as opened:
+        store(files)
+        assert_is_the_blob(files, opened)
+    assert path.stat().st_mtime_ns == 1
+
+
+@pytest.mark.parametrize("is_noticed", [False, True])
+@pytest.mark.parametrize("damage", ["changed", "emptied", "shortened", "lengthened", "manifest"])
+def test_storing_a_damaged_blob_again_repairs_its_file(files, damage, is_noticed):
+    with store(files).open("r+b", buffering=0) as opened:
+        if damage == "manifest":
+            (files.manifests / DIGEST.hex()).write_bytes(b"x")
+        elif damage in ("emptied", "shortened"):
+            opened.truncate(0 if damage == "emptied" else CHUNK_BYTES + 1)
+        else:
+            os.pwrite(opened.fileno(), b"x", CHUNK_BYTES if damage == "changed" else MANIFEST.bytes)
+        if is_noticed:
+            files.demote(DIGEST)
+        store(files)
+        assert_is_the_blob(files, opened)
+
+
+def test_a_file_that_cannot_be_repaired_is_replaced(files, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    store(files).write_bytes(b"x")
+    monkeypatch.setattr(os, "ftruncate", fail)
+    assert store(files).read_bytes() == b"".join(PIECES)
+
+
+@pytest.mark.parametrize("fetched", [1, len(PIECES)])
+def test_a_fetch_that_ends_after_a_push_leaves_the_blob_alone(files, fetched):
+    with closing(PartialFile(files, DIGEST)) as part:
+        part.open(ENCODED, MANIFEST)
+        for index in range(fetched):
+            part.write(MANIFEST, index, PIECES[index])
+        with store(files).open("rb") as opened:
+            for index in range(fetched, len(PIECES)):
+                part.write(MANIFEST, index, PIECES[index])
+            part.publish()
+            assert_is_the_blob(files, opened)
 
 
 def test_what_is_added_after_closing_goes_nowhere(files: BlobFiles) -> None:
