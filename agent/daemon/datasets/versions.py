@@ -2,10 +2,13 @@
 
 from difflib import get_close_matches
 
+from agent.daemon.core.site_names import name_of
 from agent.foundation.errors import NotFound
+from agent.foundation.ids import SiteId
 from agent.logic.site.site import Site
+from agent.wire.answers.jobs import SiteWarning
 from agent.wire.catalog_documents import Job
-from agent.wire.documents.shared_dataset import SharedDataset, find_current
+from agent.wire.documents.shared_dataset import SharedDataset, find_by_index, find_current
 from agent.wire.residency_matching import is_within
 
 
@@ -25,6 +28,25 @@ def list_versions_in_use(site: Site) -> list[SharedDataset]:
 def is_allowed_here(site: Site, version: SharedDataset) -> bool:
     """Whether the site is within the version's residency."""
     return is_within(site.identity.claims.jurisdiction, version.residency, site.identities.groups)
+
+
+def is_running(site: Site, holder: SiteId) -> bool:
+    """Whether a holder is neither off nor gone for good."""
+    member = site.swim.members().get(holder)
+    is_alive = member is not None and member.state in ("alive", "suspect")
+    return holder == site.me or (is_alive and not site.identities.is_gone(holder))
+
+
+def warn_of_lost_holders(site: Site, job: Job) -> list[SiteWarning]:
+    """Return a warning about each holder of the job's dataset, if none of them runs."""
+    version = find_by_index(site.catalog.of_kind(SharedDataset), job.shared_data, job.shared_name)
+    if version is None or any(is_running(site, holder) for holder in version.holders):
+        return []
+    text = (
+        f"no holder of dataset {version.title} runs, so the job stops at a shard that no site has in its cache; "
+        "start a holder, or push the same files again with atoll dataset push --copies N"
+    )
+    return [SiteWarning(site=holder.hex(), name=name_of(site, holder), text=text) for holder in version.holders]
 
 
 def require_current(site: Site, dataset: str) -> SharedDataset:

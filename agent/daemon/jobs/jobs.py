@@ -269,6 +269,10 @@ class AdminJobs:
             unanswered=merge_unanswered(unanswered),
         )
         details = JobDetails.merge(brief, who, await job_warnings(machine, self._blobs, self._name))
+        if machine.job.shared_name and not machine.is_over:
+            from agent.daemon.datasets.versions import warn_of_lost_holders  # noqa: PLC0415
+
+            details.warnings = [*warn_of_lost_holders(self._site, machine.job), *details.warnings]
         details.waiting_for = participants.waiting_for
         details.rounds_done = rounds
         details = JobDetails.merge(details, outcome(machine), underway(machine, self._site.site_jobs, monotonic_s()))
