@@ -4,7 +4,7 @@ A blob being stored is an ``IncomingBlob`` file, which becomes the blob or is de
 ``PartialFile``, which stays until it is complete. Both are synchronous and run in threads.
 
 A blob keeps its file when it is stored again or repaired. The sandbox of a trainer or model admits that file by its
-inode, and could not open another one of the same name.
+inode, and could not open another one of the same name. Only a damaged file that has another name too is replaced.
 """
 
 import contextlib
@@ -232,7 +232,7 @@ class IncomingBlob:
             raise Refused("the blob was not stored", why="its stream ended early")
 
     def _keep_earlier_file(self, digest: Digest, manifest: Manifest) -> None:
-        """Make the file that the blob has had so far complete and intact, or else delete it."""
+        """Make the file that the blob has had so far intact, or else get it out of the way."""
         complete, demoted = self._files.data / name_of(digest), self._files.partial / name_of(digest)
         if complete.is_file():
             try:
@@ -247,12 +247,15 @@ class IncomingBlob:
                 self._files.promote(demoted, digest)
 
     def _repair(self, path: Path, manifest: Manifest) -> None:
-        """Overwrite the chunks of that file which are damaged."""
+        """Overwrite the chunks of that file which are damaged, and flush it; ``OSError`` if it must be replaced."""
         with path.open("rb", buffering=0) as file:
             intact = ChunkSet(len(manifest.chunks), _intact_chunks(file, manifest, lambda: self._is_closed))
             self._require_open()
             if len(intact) == len(manifest.chunks) and os.fstat(file.fileno()).st_size == manifest.bytes:
+                os.fsync(file.fileno())  # a fetch or repair that was interrupted has not flushed it
                 return
+        if _has_other_name(path):
+            raise OSError(errno.EMLINK, "the file has another name")
         with self._path.open("rb") as source, path.open("r+b", buffering=0) as file:
             for index in range(len(manifest.chunks)):
                 if index not in intact:
@@ -295,6 +298,8 @@ class PartialFile:
                 if self._is_closed:  # cancelled before it began
                     return ChunkSet(len(manifest.chunks))
                 self._files.room.take(self._path.name, manifest.bytes)
+                if _has_other_name(self._path):
+                    self._path.unlink()
                 descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
                 self._file = os.fdopen(descriptor, "r+b", 0)
                 self._file.truncate(manifest.bytes)
@@ -406,6 +411,15 @@ def _write_all(file: BinaryIO, data: bytes | bytearray | memoryview) -> None:
     view = memoryview(data)
     while view:
         view = view[file.write(view) :]
+
+
+def _has_other_name(path: Path) -> bool:
+    """Whether writing would change a file elsewhere too, such as one that a tool for backups or duplicates linked."""
+    try:
+        status = path.lstat()
+    except FileNotFoundError:
+        return False
+    return status.st_nlink > 1 or stat.S_ISLNK(status.st_mode)
 
 
 def _has_holes(path: Path) -> bool:

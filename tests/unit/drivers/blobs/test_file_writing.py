@@ -89,6 +89,39 @@ def test_a_file_that_cannot_be_repaired_is_replaced(files, monkeypatch):
     assert store(files).read_bytes() == b"".join(PIECES)
 
 
+def fetch(files):
+    with closing(PartialFile(files, DIGEST)) as part:
+        held = part.open(ENCODED, MANIFEST)
+        for index, piece in enumerate(PIECES):
+            if index not in held:
+                part.write(MANIFEST, index, piece)
+        part.publish()
+
+
+@pytest.mark.parametrize("link", [os.link, os.symlink])
+@pytest.mark.parametrize(("repair", "is_noticed"), [(store, False), (store, True), (fetch, True)])
+def test_a_repair_changes_no_file_outside_the_store(files, tmp_path, link, repair, is_noticed):
+    path, own = store(files), tmp_path / "own"
+    link(path.rename(own), path)
+    own.write_bytes(b"edited")
+    if is_noticed:
+        files.demote(DIGEST)
+    repair(files)
+    assert (own.read_bytes(), path.read_bytes()) == (b"edited", b"".join(PIECES))
+
+
+def test_a_push_flushes_the_file_that_it_takes_over_from_a_fetch(files, monkeypatch):
+    with closing(PartialFile(files, DIGEST)) as part:
+        part.open(ENCODED, MANIFEST)
+        for index, piece in enumerate(PIECES):
+            part.write(MANIFEST, index, piece)
+    flushed, flush = [], os.fsync
+    monkeypatch.setattr(
+        os, "fsync", lambda descriptor: (flushed.append(os.fstat(descriptor).st_ino), flush(descriptor))
+    )
+    assert store(files).stat().st_ino in flushed
+
+
 @pytest.mark.parametrize("fetched", [1, len(PIECES)])
 def test_a_fetch_that_ends_after_a_push_leaves_the_blob_alone(files, fetched):
     with closing(PartialFile(files, DIGEST)) as part:
