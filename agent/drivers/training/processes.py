@@ -901,7 +901,7 @@ class Trainers:
         try:
             self._check_open()
             if is_released:
-                raise Interrupted  # noqa: TRY301 - the process must be ended below
+                raise Interrupted
             yield trainer
         except AttemptFailed as error:
             if worker not in self._single_use:

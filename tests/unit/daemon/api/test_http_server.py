@@ -81,7 +81,7 @@ class Site:
     async def jobs(self) -> list[Json]:
         return []
 
-    async def job(self, job: str, *, updates_max: int | None, until: int | None) -> Json:
+    async def job(self, job: str, **_page: int | None) -> Json:
         self._note("job", job)
         return {"id": job}
 
