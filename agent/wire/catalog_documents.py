@@ -364,6 +364,8 @@ class Repeat(Struct):
 
 CONTRACT_BYTES_MAX = 16 << 10
 """Half of a document that every release reads."""
+CAUSAL_LM = "causal-lm"
+"""``Job.recipe`` of the recipe for language models, which travels as the job's code."""
 SHARED_PREFIX = "shared:"
 """Begins a job's ``dataset`` if that is a shared one. No site's own dataset can have such a name."""
 
@@ -535,6 +537,11 @@ class Job(Body):
         """Whether it has a shared dataset, a length of rounds or ``run``; older sites know none (``SplitJob``)."""
         has_length = self.round_steps or self.round_seconds or self.passes
         return bool(self.shared_name or self.shared_data or has_length or self.takes_run)
+
+    @property
+    def is_causal_lm(self) -> bool:
+        """Whether its ``code`` is the recipe ``causal-lm``."""
+        return self.recipe == CAUSAL_LM
 
     @property
     def optional_recipe(self) -> str:

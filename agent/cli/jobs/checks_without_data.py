@@ -8,6 +8,7 @@ import tempfile
 from dataclasses import replace
 from pathlib import Path
 
+from agent.cli.jobs.code_recipes import with_recipe_name
 from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.model_use import names_in
 from agent.cli.jobs.replaced_version import ReplacedVersion
@@ -115,7 +116,7 @@ async def _exported_names(
 
 async def _build(spec: JobSpec, code: CodeBundle, files: JobFiles, folder: Path) -> str:
     digest = Digest(bytes(ID_BYTES))  # it only names the parameters
-    job = spec.with_code(digest).job(identifier=JobId("site-1"), committee=())
+    job = with_recipe_name(spec.with_code(digest).job(identifier=JobId("site-1"), committee=()), spec)
     trainers = Trainers(jobs_dir=folder)
     try:
         built = await trainers.build(job, files)

@@ -4,6 +4,7 @@
 
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from pathlib import Path
 
 from agent.cli.jobs.replaced_version import ReplacedVersion
@@ -12,6 +13,7 @@ from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.federation.job_spec_code_recipes import CAUSAL_LM_CODE, DETECTOR_CODE
+from agent.wire.catalog_documents import CAUSAL_LM, Job
 
 
 class CodeRecipe:
@@ -55,6 +57,11 @@ _RECIPES: dict[str, type[CodeRecipe]] = {CAUSAL_LM_CODE: CausalLmRecipe, DETECTO
 def find_code_recipe(spec: JobSpec) -> CodeRecipe | None:
     """Return the recipe that the job's ``code`` stands for, if any."""
     return load_part(_RECIPES[spec.code])() if spec.code in _RECIPES else None
+
+
+def with_recipe_name(job: Job, spec: JobSpec) -> Job:
+    """Return the job with the name of the recipe ``causal-lm``, if it has that; a site's draft knows only its code."""
+    return replace(job, recipe=CAUSAL_LM) if spec.code == CAUSAL_LM_CODE else job
 
 
 def lost_classes(code: CodeBundle | None, replaced: ReplacedVersion) -> list[str]:

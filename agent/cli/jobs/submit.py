@@ -15,7 +15,7 @@ from agent.cli.datasets.queries import read_dataset
 from agent.cli.jobs.base_model_checks import BaseFile, prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes
+from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes, with_recipe_name
 from agent.cli.jobs.privacy_steps import PrivacySteps
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.start_matching import match_start
@@ -240,6 +240,7 @@ def _upload_and_submit(prepared: _PreparedJob, caller: Caller) -> tuple[JobDraft
     """Return the site's draft, the job, and older standing jobs of its name. This can be repeated at another site."""
     client = caller.client
     draft, job = _draft_job(client, prepared.keys | _upload(client, prepared), prepared)
+    job = with_recipe_name(job, prepared.spec)
     job = replace(job, contract=prepared.replaced.contract, is_start_altered=prepared.is_start_altered)
     author = key_id(caller.signer.public_key())
     if prepared.is_publishers or is_submitter(client, author):

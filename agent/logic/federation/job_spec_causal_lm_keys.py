@@ -8,7 +8,6 @@ from agent.foundation.toml_reading import Between, LengthLimit, Problem, keys_of
 from agent.logic.federation.job_spec_split_keys import has_shared_dataset
 from agent.logic.federation.job_spec_update_keys import RawKeys
 
-CAUSAL_LM: Final = "causal-lm"
 TABLE: Final = "causal_lm"
 METRICS: Final = ("loss", "perplexity")
 REFUSED: Final = ("share", "classes", "types", "time_column")

@@ -12,10 +12,11 @@ from agent.foundation.toml_reading import Problem
 from agent.logic.federation import job_spec_causal_lm_keys as causal_lm
 from agent.logic.federation import job_spec_detector_keys as detector
 from agent.logic.federation.job_spec_update_keys import RawKeys, get_privacy_table
+from agent.wire.catalog_documents import CAUSAL_LM
 
 _CODE_PREFIX: Final = "recipe:"
 DETECTOR_CODE: Final = _CODE_PREFIX + detector.DETECTOR
-CAUSAL_LM_CODE: Final = _CODE_PREFIX + causal_lm.CAUSAL_LM
+CAUSAL_LM_CODE: Final = _CODE_PREFIX + CAUSAL_LM
 """These stand for the recipes' source in the key ``code``."""
 _OF_OWN_CODE: Final = ("code", "needs", "publish_as", "arguments", "statistics", "predict", "correction")
 
@@ -28,7 +29,7 @@ class _Recipe(Struct):
 
 _RECIPES: Final = {
     detector.DETECTOR: _Recipe(detector.REFUSED, detector.detector_keys, detector.problems_of_detector),
-    causal_lm.CAUSAL_LM: _Recipe(causal_lm.REFUSED, causal_lm.causal_lm_keys, causal_lm.problems_of_causal_lm),
+    CAUSAL_LM: _Recipe(causal_lm.REFUSED, causal_lm.causal_lm_keys, causal_lm.problems_of_causal_lm),
 }
 
 

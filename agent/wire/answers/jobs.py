@@ -21,6 +21,9 @@ class JobState(JobBrief):
     """
 
     recipe: str
+    """``code`` for all jobs that bring code."""
+    code_recipe: str = ""
+    """``causal-lm`` if the code is that recipe."""
     code: str = ""
     """The digest of the job's own code, if it has any."""
     dataset: str
@@ -439,6 +442,8 @@ class SavedCheckpoint(JsonObject):
 
     round: int
     parameters: str
+    folder_round: int | None = None
+    """The round of the folder for transformers beside it, if there is one."""
 
 
 class JobColumn(JsonObject):

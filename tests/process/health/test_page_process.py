@@ -528,6 +528,18 @@ async def test_a_job_is_followed_and_cancelled(browser: Chromium, page: Simulate
     assert (signed.id, signed.is_cancelled) == ("digits-00000000", True)
 
 
+@with_few_sites
+async def test_a_language_models_job_shows_its_recipe_and_all_samples_of_each_site(
+    browser: Chromium, page: SimulatedPage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    brief, keys = page.views._brief, {"recipe": "code", "code_recipe": "causal-lm", "dataset": "shared:chats"}
+    monkeypatch.setattr(page.views, "_brief", lambda number: brief(number) | keys | {"round": 3})
+    await page.open("training/digits-00000001")
+    await browser.until("document.body.textContent.includes('Save the model (a directory for transformers')")
+    assert "causal-lm on shared:chats" in await browser.run("document.body.textContent")
+    assert await browser.run("[...document.querySelectorAll('td')].some((cell) => /^1.?800$/.test(cell.textContent))")
+
+
 async def saved_table(browser: Chromium) -> list[str]:
     saved = await browser.run(
         """new Promise((resolve) => {

@@ -69,6 +69,11 @@ export function measured(metrics, job = {}) {
   return Object.entries(metrics ?? {}).slice(0, 2).map(([name, value]) => `${name} ${name === "accuracy" ? percent(value) : number(value)}${remarks(name)}`).join(", ") || "–";
 }
 
+/** @param {Api.JobDetails} job */
+const isShared = (job) => job.dataset.startsWith("shared:");
+/** @param {Api.JobDetails} job */
+const endOf = (job) => (job.state === "finished" && job.round >= job.rounds && (job.epochs_done ?? 0) < job.epochs ? "its last round came before its epochs were done" : ENDS[job.state]);
+
 /** @param {Api.JobRow} row */
 function rounds(row) {
   return element(
@@ -111,6 +116,7 @@ function showJob(place, site, id) {
       { title: "Last result", value: (row) => Object.values(row.metrics)[0], show: (row) => measured(row.metrics) },
     ],
   });
+  const covered = element("p", { class: "hint" });
   place.append(
     element("p", {}, element("a", { href: "#/training" }, "All jobs")),
     element("div", { class: "bar" }, element("h2", { class: "item" }, id), state, facts, element("span", { class: "actions" }, cancel)),
@@ -128,6 +134,7 @@ function showJob(place, site, id) {
       { class: "panel long" },
       element("h3", {}, "What each site contributed"),
       sites.element,
+      covered,
       element("p", { class: "hint" }, "One mark per round. Filled: counted. Pale: counted late. Outlined: left out. Grey: did not take part."),
     ),
     accounts.element,
@@ -146,14 +153,14 @@ function showJob(place, site, id) {
     job = answer;
     const isOver = ENDED.includes(job.state);
     state.replaceChildren(badge(KINDS[job.state] ?? "off", job.state));
-    setText(facts, `${job.recipe || "own code"} on ${job.dataset}`);
+    setText(facts, `${job.code_recipe || (job.code ? "own code" : job.recipe)} on ${job.dataset}`);
     cancel.hidden = isOver;
     progress.replaceChildren(shareBar(shareDone(job)));
     pace.update(job);
     const told = [
       ["Round", `${roundsDone(job)}${left(job) ? `, ${left(job)}` : ""}`],
       ["Aggregator", job.aggregator ?? "none yet"],
-      [isOver ? "End" : "Waiting for", (job.waiting_for || job.reason).replace(/^waiting for /, "") || ENDS[job.state] || "nothing"],
+      [isOver ? "End" : "Waiting for", (job.waiting_for || job.reason).replace(/^waiting for /, "") || endOf(job) || "nothing"],
       ["Committee", job.committee.join(", ")],
     ];
     told.push(["Protection", job.privacy.protection]);
@@ -184,6 +191,7 @@ function showJob(place, site, id) {
     few.hidden = rows.length <= LINES;
     drawCurve();
     sites.update(rows);
+    setText(covered, job.rounds_done[0]?.round > 1 ? `The table covers the last ${job.rounds_done.length} rounds; atoll job result writes all to sites.csv.` : "");
     drawWarnings(warnings, [...(job.warnings ?? []), ...outliers(job), ...(job.region?.rounds_done ? outliers(job.region) : [])]);
     drawResult(result, job);
   });
@@ -246,7 +254,7 @@ export function contributions(job) {
       const name = update.name.split(", late from")[0];
       const found = row(name);
       found.rounds += 1;
-      found.samples = update.samples;
+      found.samples = isShared(job) ? found.samples + update.samples : update.samples; // a site's own are the same in each round
       found.marks.set(one.round, update.round ? "late" : "counted");
       const metrics = Object.entries(update).filter(([key, value]) => !OWN_KEYS.has(key) && typeof value === "number" && !["holdout", "chance", "train_s"].includes(key));
       if (!update.round) found.metrics = Object.fromEntries(metrics);
@@ -328,7 +336,7 @@ function drawResult(place, job) {
       ...(job.checks ?? []).map((check) => element("li", {}, `Check of ${check.name}: `, badge(RESULTS[check.result] ?? "off", check.result.replace("_", " ")), ` ${check.reason}`)),
       job.is_held_back && element("li", {}, job.reason),
       job.published && element("li", {}, job.is_held_back ? "The last published version is still " : "Published as ", element("a", { href: `#/models/${encodeURIComponent(job.published.split(":")[0])}` }, job.published)),
-      !job.final?.is_personal && link("model", "Save the model (ONNX)"),
+      !job.final?.is_personal && (job.publish_as || job.code_recipe ? link("folder", "Save the model (a directory for transformers, as tar)") : link("model", "Save the model (ONNX)")),
       link("final", "Save the last parameters (safetensors)"),
       job.best && link("best", `Save the best parameters, of round ${job.best.round}`),
     ),
