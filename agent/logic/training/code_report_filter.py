@@ -91,6 +91,7 @@ BASE_DIFFERS: Final = "the base does not fit the code's model; atoll job try say
 CLASSES_NOT_MOVED: Final = "the weights of start cannot follow its classes into another order; list them as its job did"
 START_DIFFERS: Final = "start does not have the names and shapes of the model; atoll job try says where"
 NOT_EXPORTED: Final = "the model cannot be exported to ONNX"
+NOT_CONVERTED: Final = "the trained model or its tokenizer cannot be converted for serving"
 NOT_MERGED: Final = "the trained model cannot be saved as a folder for transformers"
 NOT_PUBLISHED: Final = "a job cannot publish this model of transformers; atoll job try says why"
 NO_MEMORY: Final = "the job's code needs more memory than there is"
@@ -200,6 +201,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
         CLASSES_NOT_MOVED,
         NOT_EXPORTED,
         EXCEEDED,
+        NOT_CONVERTED,
         NOT_MERGED,
         NOT_PUBLISHED,
         NO_ANSWERS,

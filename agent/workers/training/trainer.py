@@ -443,7 +443,8 @@ class Trainer:
         has_folder = bool(bundle and bundle.has_base_folder) and transformers_model(model) is not None
         kind = published_kind(model) if has_folder and not self._has_predict else ""
         if job.publish and (job.publish_as or kind):
-            check_publishable(self._fine_tuned(model), job.publish_as or kind)
+            tries_tokenizer = job.is_split or job.is_causal_lm
+            check_publishable(self._fine_tuned(model), job.publish_as or kind, tries_tokenizer=tries_tokenizer)
         size = size_of_model(model, self._share, ties_once=job.ties_once)
         if job.publish and not (job.publish_as or kind) and (warning := warn_of_onnx_size(size)):
             print(f"warning: {warning}")  # noqa: T201 - into the job's log

@@ -182,6 +182,12 @@ class FineTuned:
                 with path.open("rb") as content:
                     out.addfile(entry, content)
 
+    def save_without_weights(self, folder: Path) -> None:
+        """Write the settings and the tokenizer of a text generator, as ``save`` would."""
+        self.inner.config.save_pretrained(folder)
+        self.inner.generation_config.save_pretrained(folder)
+        self._save_rest(folder)
+
     def _save_rest(self, folder: Path) -> None:
         if (tokenizer := self.tokenizer()) is not None:
             tokenizer.model_max_length = self.tokens_max or tokenizer.model_max_length

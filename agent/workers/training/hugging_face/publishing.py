@@ -18,7 +18,7 @@ from agent.drivers.model_files.joined_files import append_graph, split
 from agent.drivers.system.feature_registry import load_all
 from agent.foundation.errors import AtollError
 from agent.logic.serving.onnx.metadata_props import encoded_notes
-from agent.logic.training.code_report_filter import NOT_EXPORTED, NOT_PUBLISHED, NOT_RUN
+from agent.logic.training.code_report_filter import NOT_CONVERTED, NOT_PUBLISHED, NOT_RUN
 from agent.logic.training.trainer_messages import AttemptFailed, CheckReply, EvaluateReply
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained, published_kind
 
@@ -34,10 +34,14 @@ class EvaluationEnded(AtollError):
 
 
 class FineTunedPublisher(ABC):
-    """For one value of ``publish_as``. Each round loads it, so it imports converters only when it converts."""
+    """For one value of ``publish_as``. Each round loads it, so it imports converters only when it needs them."""
 
     def explain_refusal(self, model: FineTuned) -> str:  # noqa: ARG002 - subclasses use it
         """Return why sites could not serve the model's architecture; empty if they can."""
+        return ""
+
+    def explain_tokenizer_refusal(self, model: FineTuned) -> str:  # noqa: ARG002 - a subclass uses it
+        """Return why sites could not serve the model with its tokenizer; empty if nothing is known against that."""
         return ""
 
     @abstractmethod
@@ -72,8 +76,10 @@ def load_publisher(kind: str) -> FineTunedPublisher:
     return found[0]()
 
 
-def check_publishable(model: FineTuned, kind: str) -> None:
+def check_publishable(model: FineTuned, kind: str, *, tries_tokenizer: bool = False) -> None:
     """Say before the first round what would fail after the last.
+
+    ``tries_tokenizer`` is false for jobs that earlier releases ran: they train, and give a folder, with any tokenizer.
 
     Raises:
         AttemptFailed: the job cannot publish the model as this kind.
@@ -91,6 +97,8 @@ def check_publishable(model: FineTuned, kind: str) -> None:
         why, mend = "it has no tokenizer", "put its files into the directory of the base"
     else:
         why = publisher.explain_refusal(model)
+    if not why and tries_tokenizer and (why := publisher.explain_tokenizer_refusal(model)):
+        mend = "correct the tokenizer in the base, or leave out publish"
     if why:
         raise AttemptFailed("the job cannot publish its model", why=why, mend=mend, summary=NOT_PUBLISHED)
 
@@ -105,7 +113,7 @@ def write_published(model: FineTuned, kind: str, file: Path, notes: Mapping[str,
     with tempfile.TemporaryDirectory(dir=file.parent) as scratch:
         merged, converted = Path(scratch, "merged"), Path(scratch, "converted")
         model.save(merged)
-        with explained(NOT_EXPORTED):
+        with explained(NOT_CONVERTED):
             graph, weights = publisher.convert(model, merged, converted)
         append_graph(weights, graph + encoded_notes(notes))
         weights.replace(file)

@@ -2,6 +2,8 @@
 
 import io
 import json
+import tempfile
+from collections.abc import Mapping
 from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any
@@ -9,16 +11,41 @@ from typing import Any
 from transformers import AutoTokenizer
 
 from agent.features.language.logic.decoder_metadata import TokenizerFiles, decoder_notes
+from agent.features.language.workers.comparison.conversion_findings import Wrong
 from agent.features.language.workers.comparison.decoder_comparison import compare_prompts
 from agent.features.language.workers.convert import decoder_export, tokenizer_export
 from agent.features.language.workers.convert.graph_writer import DATA
+from agent.foundation.errors import AtollError
 from agent.logic.serving.onnx.metadata_props import encoded_notes
+from agent.workers.training.hugging_face.fine_tuned import FineTuned
+
+_ANY_SIZES = {"context_length": 1 << 16, "decoder": {"head_size": 64}}
+"""For a trial of the tokenizer, which has no graph."""
 
 
 def convert_generator(merged: Path, converted: Path) -> tuple[bytes, Path]:
     """Return the graph with its notes, and the file of the weights."""
     with redirect_stdout(io.StringIO()):  # its progress
         decoder_export.main(merged, converted)
+    graph = (converted / "model.onnx").read_bytes()
+    notes = _make_notes(merged, converted, graph, _json(converted / "genai_config.json")["model"])
+    return graph + encoded_notes(notes), converted / DATA
+
+
+def try_tokenizer(model: FineTuned) -> str:
+    """Convert all but the weights, and load it as a site would; return why that fails, or an empty string."""
+    with tempfile.TemporaryDirectory() as scratch, redirect_stdout(io.StringIO()):
+        merged, converted = Path(scratch, "merged"), Path(scratch, "converted")
+        try:
+            model.save_without_weights(merged)
+            _make_notes(merged, converted, b"", _ANY_SIZES)
+        except (AtollError, ValueError, Wrong) as error:
+            return f"sites cannot serve it with its tokenizer: {error}"
+    return ""
+
+
+def _make_notes(merged: Path, converted: Path, graph: bytes, sizes: Mapping[str, Any]) -> dict[str, str]:
+    """Convert the tokenizer, and check that sites tokenize as transformers does."""
     tokenizer_export.export(merged, converted)
     tokenizer = AutoTokenizer.from_pretrained(converted, trust_remote_code=False)
     templates = tokenizer.chat_template
@@ -27,10 +54,9 @@ def convert_generator(merged: Path, converted: Path) -> tuple[bytes, Path]:
         {name: token for name, token in tokenizer.special_tokens_map.items() if isinstance(token, str)},
         templates if isinstance(templates, dict) else {"default": templates or ""},
     )
-    graph = (converted / "model.onnx").read_bytes()
     notes = decoder_notes(
         graph,
-        _json(converted / "genai_config.json")["model"],
+        sizes,
         files,
         _json(merged / "config.json"),
         _json(merged / "generation_config.json"),
@@ -39,7 +65,7 @@ def convert_generator(merged: Path, converted: Path) -> tuple[bytes, Path]:
         warn=print,
     )
     compare_prompts(notes, tokenizer)
-    return graph + encoded_notes(notes), converted / DATA
+    return notes
 
 
 def _json(path: Path) -> Any:

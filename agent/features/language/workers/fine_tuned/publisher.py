@@ -21,6 +21,12 @@ class GeneratorPublisher(FineTunedPublisher):
             return f"{error}; sites convert {', '.join(sorted({*ARCHITECTURES.values()}))}"
         return ""
 
+    def explain_tokenizer_refusal(self, model: FineTuned) -> str:
+        """See ``FineTunedPublisher``."""
+        from agent.features.language.workers.fine_tuned.conversion import try_tokenizer  # noqa: PLC0415 - it needs transformers
+
+        return try_tokenizer(model)
+
     def convert(self, model: FineTuned, merged: Path, converted: Path) -> tuple[bytes, Path]:  # noqa: ARG002 - saved in merged
         """See ``FineTunedPublisher``."""
         from agent.features.language.workers.fine_tuned.conversion import convert_generator  # noqa: PLC0415 - it needs transformers

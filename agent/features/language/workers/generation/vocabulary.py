@@ -49,7 +49,9 @@ def vocabulary_of(tokenizer: Tokenizer) -> Vocabulary:
         ValueError: its decoder cannot work token by token.
     """
     decoder = tokenizer.decoder
-    kinds = {"none"} if decoder is None else _kinds(json.loads(decoder.__getstate__()))
+    if decoder is None:
+        raise ValueError("its decoder is none; give it one that turns tokens into text, such as decoders.ByteLevel()")
+    kinds = _kinds(json.loads(decoder.__getstate__()))
     if others := kinds - _BY_TOKEN:
         raise ValueError(f"its decoder is {min(others)}")
     added = tokenizer.get_added_tokens_decoder()

@@ -14,6 +14,7 @@ from safetensors.torch import load_file
 
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.code_recipes import with_recipe_name
 from agent.drivers.training.job_files import parse_job_file
 from agent.features.language.workers.causal_lm.lora import with_lora
 from agent.features.language.workers.causal_lm.recipe import Recipe
@@ -58,7 +59,12 @@ def start(tmp_path, monkeypatch):
             (tmp_path / "bundle").write_bytes(code.packed())
             weights = base.path.rename(source / "base/model.safetensors")
         job, trainer = spec.with_code(Digest(bytes(32))).job(identifier=JobId("lm"), committee=()), Trainer(tmp_path)
-        ask(trainer, PrepareRequest(job, LocalData(str(tmp_path / "data"))), tmp_path / "bundle", weights)
+        ask(
+            trainer,
+            PrepareRequest(with_recipe_name(job, spec), LocalData(str(tmp_path / "data"))),
+            tmp_path / "bundle",
+            weights,
+        )
         ask(trainer, LoadRequest())
         ask(trainer, InitialiseRequest("0"))
         return trainer
@@ -152,6 +158,13 @@ def test_bfloat16_rounds_the_loss_but_not_the_weights(start, tmp_path, table):
 def test_mistakes_show_before_the_first_round(start, table, told):
     with pytest.raises(AttemptFailed, match=told):
         start(table)
+
+
+def test_a_tokenizer_that_sites_cannot_serve_is_refused_before_the_first_round(start, tmp_path):
+    file = tmp_path / "model/tokenizer.json"
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"decoder": None}))
+    with pytest.raises(AttemptFailed, match=r"cannot serve it with its tokenizer.*decoder is none"):
+        start({}, publish="lm")
 
 
 def test_the_default_rate_warms_up_for_a_twentieth_of_the_job_or_1000_steps(start):
