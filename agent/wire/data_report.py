@@ -68,6 +68,9 @@ class DataReport(Struct):
     """How the data have changed since the site first trained (``column_kinds.ROWS_CHANGED``); empty: not at all."""
     gpu_sites: Misfits = omitted(())
     """In a region's report: as in ``DataCheck``."""
+    skipped_percent: Annotated[int, Range(0, 100)] = omitted(0)
+    cut_percent: Annotated[int, Range(0, 100)] = omitted(0)
+    """Of the rows that the code has read since it started, those that it says it leaves out, and uses only in part."""
 
 
 class DataCheck(Struct):

@@ -8,6 +8,7 @@ from agent.logic.federation.rounds.publication_check import (
     IGNORES_INPUT,
     ONLY_NOISE,
     ONLY_TENSORS,
+    UNTRAINED,
     has_trained_start,
     ranks_well,
 )
@@ -52,7 +53,7 @@ def _has_result(value: JobValue) -> bool:
 
 
 def _check_learning(job: Job, value: JobValue, noise: float | None) -> ModelCheck:
-    for why in (ONLY_NOISE, IGNORES_INPUT):
+    for why in (ONLY_NOISE, IGNORES_INPUT, UNTRAINED):
         if why in value.reason:
             return ModelCheck(CheckResult.FAILED, why)
     result = evaluation_of_result(job, value)

@@ -6,7 +6,7 @@ import unicodedata
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Literal
 
-from agent.wire.data_report import ColumnInfo
+from agent.wire.data_report import ColumnInfo, DataReport
 
 TYPES: Final = ("float32", "float64", "int64", "text", "date", "excel_date", "grey", "rgb")
 """What ``types`` in a job file may name; the last two are for the images of a folder."""
@@ -80,6 +80,13 @@ def caveat_warnings(columns: Iterable[ColumnInfo]) -> Iterator[str]:
         first, _, other = types.partition(", or ")
         remedy = f"; set types = {{ {toml_key(found[0])} = {first} }} in the job file" if types else ""
         yield f"{listed_columns(found)}: {what}{remedy}{f' (or {other})' if other else ''}"
+
+
+def unused_rows_warning(report: DataReport) -> str:
+    """Describe the rows that the job's code has skipped or cut; empty if there are none."""
+    shares = {"skips": report.skipped_percent, "cuts off the end of": report.cut_percent}
+    told = [f"{verb} {'up to ' * (percent == 1)}{percent} %" for verb, percent in shares.items() if percent]
+    return f"{' and '.join(told)} of the rows that it has read; the job's log at the site says why" if told else ""
 
 
 def gpu_warning(state: str) -> str:

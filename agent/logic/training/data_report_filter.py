@@ -49,7 +49,9 @@ def data_report(
         digest = sha256(repr([(info.name, info.kind) for info in rest]).encode()).hexdigest()[:16]
         caveat = next((info.caveat for info in rest if info.caveat), "")
         read[COLUMNS_MAX:] = [ColumnInfo(f"{len(rest)} more, digest {digest}", "several", caveat)]
-    return DataReport(tuple(read), use.gpu)
+    if policy.has_privacy:
+        return DataReport(tuple(read), use.gpu)
+    return DataReport(tuple(read), use.gpu, skipped_percent=use.skipped_percent, cut_percent=use.cut_percent)
 
 
 def told_columns(

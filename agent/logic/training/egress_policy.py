@@ -13,6 +13,7 @@ an update                  as the trainer wrote it                    through th
 first parameters, exports  made beside the rows                       made by a process that has no row
 the check of an export     with the site's figures                    yes or no under secure sums; none with noise
 steps, tokens and loss     as the job's code reports them             none under a floor or with ``privacy``
+skipped and cut rows       their shares, as the code reports them     none under a floor or with ``privacy``
 =========================  =========================================  ==============================================
 
 ``agent.drivers.training.processes`` applies it to all that trainers answer, and the statistics to their names.

@@ -431,6 +431,9 @@ class UseReply(Struct):
     """As in ``DataReport``."""
     is_copied: bool = False
     """It has taken all columns at once, as ``dict(table)`` does."""
+    skipped_percent: Annotated[int, Range(0, 100)] = 0
+    cut_percent: Annotated[int, Range(0, 100)] = 0
+    """As in ``DataReport``."""
 
 
 class RowDryRunReply(Struct):

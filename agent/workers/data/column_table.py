@@ -62,6 +62,8 @@ class Reads(dict[str, bool]):
 
     is_copied = False
     """All were asked for at once, as by ``dict(table)``, which says nothing about their use."""
+    reported_rows = skipped_rows = cut_rows = 0
+    """The sums of ``ColumnTable.report_rows``."""
 
 
 class ColumnTable(Mapping[str, Column]):
@@ -136,6 +138,12 @@ class ColumnTable(Mapping[str, Column]):
         elif LABEL in self:
             targets = torch.as_tensor(self[LABEL]).tolist()
         return ImageDataset(images, self.count, targets, transform)
+
+    def report_rows(self, *, skipped: int = 0, cut: int = 0) -> None:
+        """For ``load``: tell how many of these rows it leaves out, and of how many it uses only a part."""
+        self.reads.reported_rows += self.count
+        self.reads.skipped_rows += skipped
+        self.reads.cut_rows += cut
 
     def take(self, rows: Sequence[int], without: Collection[str] = ()) -> "ColumnTable":
         """Return a table of some rows, as if they were held out; it shares no tensor and no ``reads`` with this one."""

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from hashlib import sha256
+from math import ceil
 
 import torch
 
@@ -138,7 +139,15 @@ class DataUse:
                 self._logged.add(warning)
                 print(f"warning: {warning}")  # noqa: T201 - into the job's log
         by_name = sorted({numbers[name] for name, is_by_name in reads if is_by_name})
-        return UseReply(read, tuple(by_name), gpu, any(watch.is_copied for watch in self._reads))
+        is_copied = any(watch.is_copied for watch in self._reads)
+        skipped = self._percent_of_rows(sum(watch.skipped_rows for watch in self._reads))
+        cut = self._percent_of_rows(sum(watch.cut_rows for watch in self._reads))
+        return UseReply(read, tuple(by_name), gpu, is_copied, skipped, cut)
+
+    def _percent_of_rows(self, count: int) -> int:
+        """Round up, so that a single row shows."""
+        rows = sum(watch.reported_rows for watch in self._reads)
+        return min(100, max(0, ceil(100 * count / rows))) if rows else 0
 
 
 def _gpu_state() -> GpuState:

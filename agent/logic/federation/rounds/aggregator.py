@@ -63,6 +63,7 @@ from agent.logic.federation.rounds.publication_check import (
     Measurement,
     check_start,
     explain_hold,
+    explain_untrained,
     find_restart,
     has_trained_start,
     ignores_input,
@@ -467,11 +468,13 @@ class Aggregator:
             is_noise = is_only_noise(self._job, Measurement(metrics, evaluation.by_site), rounds, self._metrics_noise)
             replaces = bool(self._value.cycle.versions) or self._context.would_replace(self._job)
             loses_names = findings.answers == TENSORS and self._context.serves_named_rows(self._job)
+            best = self._find_best() if self._job.patience else None
             held_because = explain_hold(
                 self._job,
                 start_check if replaces else None,
                 is_noise=is_noise,
                 loses_names=loses_names,
+                untrained=explain_untrained(self._job, self._value.totals, best.all_metrics if best else metrics),
                 is_constant=replaces and ignores_input(self._job, self._reaction, metrics, self._metrics_noise),
             )
             reason = UNPUBLISHED + why if why else held_because

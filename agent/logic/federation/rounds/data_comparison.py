@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
-from agent.logic.bundles.column_kinds import IDLE_GPU, ROWS_CHANGED, caveat_warnings, gpu_warning
+from agent.logic.bundles.column_kinds import IDLE_GPU, ROWS_CHANGED, caveat_warnings, gpu_warning, unused_rows_warning
 from agent.logic.bundles.notation import unite_notations
 from agent.logic.training.column_differences import Difference, cause_of_failure, difference
 from agent.wire.data_report import (
@@ -128,6 +128,8 @@ class DataComparison:
         if not one.region:  # which tells those of each of its sites
             yield from caveat_warnings(self._lists[one.columns])
         if text := ROWS_CHANGED.get(one.report.rows):
+            yield text
+        if text := unused_rows_warning(one.report):
             yield text
         if text := gpu_warning(one.report.gpu):
             yield text

@@ -1,8 +1,9 @@
 """Decides from a job's metrics whether its model is held back instead of published.
 
 A model is held back only on clear evidence: it is worse than the one that it started from, it refuses the requests
-that the served one takes, it ignores its input, or a job with ``epsilon`` has used next to no rows. Only figures that
-have left the sites already are read, so this costs no privacy.
+that the served one takes, it ignores its input, a job with ``epsilon`` has used next to no rows, or the recipe
+``causal-lm`` has no token or no loss to show. Only figures that have left the sites already are read, so this costs no
+privacy.
 
 ``noise`` is always the job's ``JobProtections.metrics_noise``.
 """
@@ -25,8 +26,11 @@ from agent.logic.federation.state.job_register_transitions import (
     are_same_rows,
 )
 from agent.logic.federation.state.metric_averaging import RoundMetrics, combine_metrics, metrics_of_round
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import NO_PRIVACY, Job
+from agent.wire.training_work import WorkTotals
 
+UNTRAINED: Final = "it was trained on no token"
+NO_HELD_OUT_LOSS: Final = "no site has measured its loss on held-out tokens"
 DEVIATIONS: Final = 2.0
 """A difference is clear beyond this many standard errors."""
 SHARE_MARGIN_MIN: Final = 0.02
@@ -275,6 +279,19 @@ def ignores_input(job: Job, reaction: str, result: Metrics, noise: float) -> boo
     return reaction == CONSTANT or (reaction == FAINT and metrics.get("auc", 1.0) < USEFUL_AUC)
 
 
+def explain_untrained(job: Job, totals: WorkTotals, result: Metrics) -> str:
+    """Return why the recipe ``causal-lm`` cannot show that it has trained its result; empty if it can.
+
+    With ``privacy`` or a floor, sites do not tell their tokens. One whose own data give no sample fails its rounds.
+    """
+    if not job.is_causal_lm:
+        return ""
+    if job.leases_samples and job.privacy == NO_PRIVACY and not totals.tokens:
+        return UNTRAINED
+    is_evaluated_later = job.repeat and job.privacy.secure_sum
+    return "" if "loss" in dict(result) or is_evaluated_later else NO_HELD_OUT_LOSS
+
+
 def find_published_form(job: Job, value: JobValue) -> tuple[int, str]:
     """Return the date of a job's newest version, and its ``AnswerForm``; 0 if the job has published none."""
     if value.cycle.versions:
@@ -289,12 +306,23 @@ def find_published_form(job: Job, value: JobValue) -> tuple[int, str]:
 
 
 def explain_hold(
-    job: Job, check: ModelCheck | None, *, is_noise: bool, loses_names: bool = False, is_constant: bool = False
+    job: Job,
+    check: ModelCheck | None,
+    *,
+    is_noise: bool,
+    loses_names: bool = False,
+    is_constant: bool = False,
+    untrained: str = "",
 ) -> str:
-    """Return why the model is held back, and how to use it anyway; empty if it is published."""
+    """Return why the model is held back, and how to use it anyway; empty if it is published.
+
+    ``untrained``: see ``explain_untrained``.
+    """
     if job.publish_if_worse:
         return ""
-    if is_noise:
+    if untrained:
+        why = untrained
+    elif is_noise:
         why = ONLY_NOISE
     elif loses_names:
         why = ONLY_TENSORS

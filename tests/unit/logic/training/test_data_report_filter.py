@@ -4,7 +4,7 @@ import pytest
 import torch
 
 from agent.logic.bundles.code_bundle import Words
-from agent.logic.bundles.column_kinds import NUMBERS, TEXT
+from agent.logic.bundles.column_kinds import NUMBERS, TEXT, unused_rows_warning
 from agent.logic.training.column_differences import difference
 from agent.logic.training.data_report_filter import data_report
 from agent.logic.training.egress_policy import PLAIN, EgressPolicy
@@ -31,6 +31,15 @@ def test_a_job_with_noise_gets_no_warning_that_one_cell_has_caused() -> None:
     columns, use = [ColumnInfo("code", NUMBERS, "codes")], UseReply((0,), (0,))
     reports = (data_report(columns, use, Words('"code"'), EgressPolicy(has_noise=flag)) for flag in (False, True))
     assert [report.columns[0].caveat for report in reports] == ["codes", ""]
+
+
+def test_the_share_of_skipped_rows_leaves_only_without_privacy() -> None:
+    table = ColumnTable({}, 1000, [])
+    table.report_rows(skipped=1, cut=250)
+    use = DataUse([table]).reply(has_gpu=False)
+    told = unused_rows_warning(data_report([], use, Words(""), PLAIN))
+    assert told.startswith("skips up to 1 % and cuts off the end of 25 % of the rows")
+    assert data_report([], use, Words(""), EgressPolicy(has_privacy=True)) == DataReport(())
 
 
 def test_a_wide_table_fits_into_a_message_and_all_its_columns_count() -> None:

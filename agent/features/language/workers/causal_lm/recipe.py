@@ -15,6 +15,7 @@ from torch import Tensor, distributed, nn
 from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
 
 from .packing import MicroBatch, micro_batches
+from .row_counts import RowLog
 from .samples import IGNORED, Sample, SampleReader, SequenceTooLong, TokenBeyondVocabulary
 
 SEQUENCE = 2048
@@ -62,6 +63,7 @@ class Recipe:
             self.tokenizer, settings["columns"], text_config.vocab_size, self._sequence, row_tokens_max
         )
         self._takes_positions = False
+        self._row_log, self._has_begun = RowLog(), False
 
     def _read_config(self) -> Any:
         config = AutoConfig.from_pretrained(self._base, trust_remote_code=False)
@@ -98,12 +100,21 @@ class Recipe:
         return built
 
     def load(self, table: Any) -> Data:
-        """Return the samples of a table."""
-        samples = self._reader.read(table)
+        """Return the samples of a table.
+
+        A mistake in most rows stops the job before its first step. A later table is one batch, whose rows may all be
+        unusable by chance.
+        """
+        samples, counts = self._reader.read(table)
+        if not self._has_begun:
+            counts.require_mostly_usable()
+        self._row_log.write(counts, table.place)
+        table.report_rows(skipped=counts.skipped, cut=counts.cut)
         return {"samples": samples, **({"rows": table.sample_ids.tolist()} if self._settings["log_samples"] else {})}
 
     def train(self, model: nn.Module, data: Any, run: Any) -> None:
         """Make a step of AdamW for each batch. Its loss is the mean over the tokens of all processes."""
+        self._has_begun = True
         model = run.parallelize(model, shard=self._settings["fsdp"])
         optimizer = run.keep("optimizer", lambda: self._make_optimizer(model, run.device))
         for batch in run.batches(data):

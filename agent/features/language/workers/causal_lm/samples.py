@@ -5,15 +5,17 @@ Other sites learn only the class of an exception, so each mistake in the data ha
 
 import json
 import re
-import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import torch
+from jinja2 import TemplateError
 from torch import Tensor
+
+from .row_counts import RowCounts, UnusableRow
 
 IGNORED = -100
 """The target of a token that has no loss, as in PyTorch."""
@@ -23,14 +25,17 @@ TEXTS_AT_ONCE = 256
 """The tokenizer's results take a hundred bytes for each token."""
 GENERATION_TAG = re.compile(r"\{%[-+]?\s*generation\s*[-+]?%\}")
 """With it, a chat template marks the assistant's text."""
+HALF_CHARACTER = re.compile(r"[\ud800-\udfff]")
 ROLES_EXAMPLE = '[{"role": "user", "content": "..."}, {"role": "assistant", "content": "..."}]'
+ROLES_SHOWN_MAX = 8
+TOKEN_BITS = 64
 
 
 class NoSuchColumn(ValueError):
     """The data lack the column to train on, or have several that could be it."""
 
 
-class CellOfWrongForm(ValueError):
+class CellOfWrongForm(UnusableRow):
     """A cell is not the text, the tokens or the chat that its column should hold."""
 
 
@@ -38,15 +43,27 @@ class NoChatTemplate(ValueError):
     """Chats cannot be turned into tokens."""
 
 
-class AnswersNotFound(ValueError):
+class NoAssistantTurn(UnusableRow):
+    """A chat has no answer to learn."""
+
+
+class AnswerBeyondSequence(UnusableRow):
+    """A chat's first answer begins after the tokens that the model sees."""
+
+
+class ChatRefused(UnusableRow):
+    """The chat template fails on a chat."""
+
+
+class AnswersNotFound(UnusableRow):
     """It is not known which tokens of a chat are the assistant's."""
 
 
-class TokenBeyondVocabulary(ValueError):
+class TokenBeyondVocabulary(UnusableRow):
     """The model has no embedding for a token."""
 
 
-class SequenceTooLong(ValueError):
+class SequenceTooLong(UnusableRow):
     """The model has fewer positions than a sequence has tokens."""
 
 
@@ -57,6 +74,8 @@ class Sample:
     tokens: Tensor
     is_learned: Tensor | None = None
     """For each token of a chat, whether it counts in the loss. None: all but the first do."""
+    is_cut: bool = False
+    """Its chat has further answers, or parts of them, that do not fit into the sequence."""
 
     def __len__(self) -> int:
         """Return the number of inputs. The last token is only a target."""
@@ -86,17 +105,34 @@ class SampleReader:
         """
         self._tokenizer, self._columns, self._vocabulary = tokenizer, columns, vocabulary
         self._sequence, self._row_tokens_max = sequence, row_tokens_max
-        self._has_warned = False
         if {*columns.values()} == {"messages"}:
             self._require_template()
 
-    def read(self, table: Any) -> list[Sample]:
-        """Return the samples in the order of the rows. A long text gives several, and an empty row none."""
+    def read(self, table: Any) -> tuple[list[Sample], RowCounts]:
+        """Return the samples in the order of the rows, and what has become of these. A long text gives several."""
+        samples, counts = list[Sample](), RowCounts()
+        cells, read_row = self._find_rows(table)
+        for cell in cells:
+            try:
+                found = list(read_row(cell))
+            except UnusableRow as error:
+                counts.add_unusable(error)
+            else:
+                samples += found
+                counts.add(is_empty=not found, is_cut=any(sample.is_cut for sample in found))
+        return samples, counts
+
+    def _find_rows(self, table: Any) -> tuple[Iterable[Any], Callable[[Any], Iterable[Sample]]]:
+        """Return something for each row, and the function that makes samples of it."""
         if [*table] == [FILES]:
-            return [sample for file in table[FILES] for sample in self._read_file(Path(file))]
+            return map(Path, table[FILES]), self._read_file
         name, kind = self._find_column(table)
-        read = {"text": self._read_texts, "tokens": self._read_tokens, "messages": self._read_chats}[kind]
-        return list(read(table[name]))
+        if kind == "text":
+            return self._tokenize_texts(table[name]), self._read_text
+        if kind == "tokens":
+            return table[name], self._read_tokens
+        self._require_template()
+        return table[name], self._read_chat
 
     def _find_column(self, table: Any) -> tuple[str, str]:
         found = [(name, kind) for name, kind in self._columns.items() if name in table]
@@ -113,41 +149,53 @@ class SampleReader:
                 text = file.read_text("utf-8-sig")
             except UnicodeDecodeError:
                 raise CellOfWrongForm(f"{file.name} is not in UTF-8; save it in that encoding") from None
-            yield from self._read_texts([text])
+            yield from self._read_text(*self._tokenize_texts([text]))
         elif file.suffix.lower() == ".npy":
             tokens = torch.from_numpy(np.load(file).astype(np.int64, casting="same_kind"))
-            yield from self._cut(self._checked(tokens)) if tokens.dim() == 1 else self._read_tokens(tokens)
+            if tokens.dim() == 1:
+                yield from self._cut(self._checked(tokens))
+            else:
+                yield from (sample for row in tokens for sample in self._read_tokens(row))
         else:
             raise CellOfWrongForm(
                 f"a site's own directory must hold .txt or .npy files, not {file.name};"
                 " bind a single table instead, or share the directory with `atoll dataset push`"
             )
 
-    def _read_texts(self, cells: Any) -> Iterator[Sample]:
-        if isinstance(cells, Tensor) or not all(isinstance(cell, str | None) for cell in cells):
-            raise CellOfWrongForm("the column of texts holds numbers or lists; name another one as text_column")
-        texts, end = [cell for cell in cells if cell], self._tokenizer.eos_token_id
-        for first in range(0, len(texts), TEXTS_AT_ONCE):
-            for tokens in self._tokenizer(texts[first : first + TEXTS_AT_ONCE], verbose=False)["input_ids"]:
-                is_ended = end is None or tokens[-1:] == [end]
-                yield from self._cut(self._checked(torch.tensor(tokens if is_ended else [*tokens, end])))
+    def _tokenize_texts(self, cells: Any) -> Iterator[list[int] | None]:
+        """Yield the tokens of each cell; None if it is no text. The tokenizer is faster with many at once."""
+        for first in range(0, len(cells), TEXTS_AT_ONCE):
+            some = ["" if cell is None else cell for cell in cells[first : first + TEXTS_AT_ONCE]]
+            texts = [cell if _is_text(cell) else None for cell in some]
+            found = self._tokenizer([text or "" for text in texts], verbose=False)["input_ids"]
+            for text, tokens in zip(texts, found, strict=True):
+                yield None if text is None else tokens if text else []
 
-    def _read_tokens(self, cells: Any) -> Iterator[Sample]:
-        for cell in cells:
-            row = cell if isinstance(cell, Tensor) else _parsed(cell)
-            if isinstance(row, list) and all(type(token) is int for token in row):
-                row = torch.tensor(row, dtype=torch.int64)
-            if not isinstance(row, Tensor) or row.dim() != 1 or row.is_floating_point():
-                raise CellOfWrongForm("each cell of the column of tokens must be a list of whole numbers")
-            if self._row_tokens_max is None:
-                yield from self._cut(self._checked(row))
-            elif len(row) > self._row_tokens_max:
-                raise SequenceTooLong(
-                    f"a row has {len(row)} tokens, and the model has {self._row_tokens_max - 1} positions;"
-                    " set sequence under [causal_lm] in the job file to cut the rows"
-                )
-            elif len(row) > 1:
-                yield Sample(self._checked(row))
+    def _read_text(self, tokens: list[int] | None) -> Iterator[Sample]:
+        if tokens is None:
+            raise CellOfWrongForm(
+                "the column of texts holds numbers, lists or broken Unicode; correct that, or name another text_column"
+            )
+        if tokens:
+            end = self._tokenizer.eos_token_id
+            is_ended = end is None or tokens[-1] == end
+            yield from self._cut(self._checked(torch.tensor(tokens if is_ended else [*tokens, end])))
+
+    def _read_tokens(self, cell: Any) -> Iterator[Sample]:
+        row = cell if isinstance(cell, Tensor) else _parsed(cell)
+        if isinstance(row, list) and all(type(token) is int and token.bit_length() < TOKEN_BITS for token in row):
+            row = torch.tensor(row, dtype=torch.int64)
+        if not isinstance(row, Tensor) or row.dim() != 1 or row.is_floating_point():
+            raise CellOfWrongForm("each cell of the column of tokens must be a list of whole numbers")
+        if self._row_tokens_max is None:
+            yield from self._cut(self._checked(row))
+        elif len(row) > self._row_tokens_max:
+            raise SequenceTooLong(
+                f"a row has {len(row)} tokens, and the model has {self._row_tokens_max - 1} positions;"
+                " set sequence under [causal_lm] in the job file to cut the rows"
+            )
+        elif len(row) > 1:
+            yield Sample(self._checked(row))
 
     def _cut(self, tokens: Tensor) -> Iterator[Sample]:
         """The pieces overlap by a token, so that each token is a target exactly once."""
@@ -170,26 +218,30 @@ class SampleReader:
                 " or name a Jinja file as chat_template under [causal_lm] in the job file"
             )
 
-    def _read_chats(self, cells: Any) -> Iterator[Sample]:
-        self._require_template()
-        for cell in cells:
-            messages = _parsed(cell)
-            if not isinstance(messages, list) or not all(
-                isinstance(turn, dict) and "role" in turn for turn in messages
-            ):
-                raise CellOfWrongForm(
-                    f"each cell of the column of chats must be a list like {ROLES_EXAMPLE};"
-                    " if it is in a site's own Parquet file, save that as JSON Lines"
-                )
-            # Parquet gives each message the keys of all others, and templates ask which keys there are.
-            turns = [{key: value for key, value in turn.items() if value is not None} for turn in messages]
-            for tokens, is_learned in self._tokenize_chat(turns) if turns else ():
-                if len(tokens) > self._sequence + 1 and not self._has_warned:
-                    self._has_warned = True
-                    sys.stderr.write(f"warning: chats are cut off after {self._sequence} tokens; see sequence\n")
-                if any(is_learned[1 : self._sequence + 1]):
-                    kept = slice(self._sequence + 1)
-                    yield Sample(self._checked(torch.tensor(tokens[kept])), torch.tensor(is_learned[kept]).bool())
+    def _read_chat(self, cell: Any) -> Iterator[Sample]:
+        if not (turns := _turns_of(cell)):
+            return
+        try:
+            answered = [(tokens, marks) for tokens, marks in self._tokenize_chat(turns) if any(marks[1:])]
+        except (TemplateError, TypeError) as error:
+            raise ChatRefused(
+                f"the chat template fails on a chat with {_list_roles(turns)} ({error!s:.200});"
+                " correct the chat, or name another chat_template under [causal_lm]"
+            ) from None
+        if not answered:
+            raise NoAssistantTurn(
+                f"a chat with {_list_roles(turns)} has no answer to learn;"
+                " in the data, give the turns that answer a prompt the role 'assistant'"
+            )
+        end = self._sequence + 1
+        if not (fitting := [(tokens, marks) for tokens, marks in answered if any(marks[1:end])]):
+            raise AnswerBeyondSequence(
+                f"a chat's first answer begins after {answered[0][1].index(1, 1)} tokens, and sequence is"
+                f" {self._sequence}; raise sequence under [causal_lm], or shorten the chat"
+            )
+        is_cut = any(any(marks[end:]) for _, marks in answered)
+        for tokens, marks in fitting:
+            yield Sample(self._checked(torch.tensor(tokens[:end])), torch.tensor(marks[:end]).bool(), is_cut)
 
     def _tokenize_chat(self, messages: Sequence[Mapping[str, Any]]) -> Iterator[tuple[list[int], list[int]]]:
         """Yield the chat's tokens, and for each whether it is the assistant's.
@@ -228,6 +280,27 @@ class SampleReader:
             for start, end in found["offset_mapping"]
         ]
         return found["input_ids"], marks
+
+
+def _is_text(cell: object) -> bool:
+    """JSON can spell half of a character, on which the tokenizer would fail."""
+    return isinstance(cell, str) and not HALF_CHARACTER.search(cell)
+
+
+def _turns_of(cell: object) -> list[dict[str, Any]]:
+    messages = _parsed(cell)
+    if not isinstance(messages, list) or not all(isinstance(turn, dict) and turn.get("role") for turn in messages):
+        raise CellOfWrongForm(
+            f"each cell of the column of chats must be a list like {ROLES_EXAMPLE};"
+            " if it is in a site's own Parquet file, save that as JSON Lines"
+        )
+    # Parquet gives each message the keys of all others, and templates ask which keys there are.
+    return [{key: value for key, value in turn.items() if value is not None} for turn in messages]
+
+
+def _list_roles(turns: Sequence[Mapping[str, Any]]) -> str:
+    roles = [*dict.fromkeys(f"{turn['role']!r:.40}" for turn in turns)]
+    return f"the role{'s' * (len(roles) > 1)} {', '.join(roles[:ROLES_SHOWN_MAX])}"
 
 
 def _parsed(cell: object) -> object:

@@ -13,6 +13,7 @@ from agent.logic.federation.rounds.publication_check import (
     check_start,
     compare,
     explain_hold,
+    explain_untrained,
     find_restart,
     ignores_input,
     is_only_noise,
@@ -23,6 +24,7 @@ from agent.logic.training.built_in_metrics import metrics_from, with_histogram
 from agent.logic.training.job_spec_fields import terms_digest
 from agent.wire.catalog_documents import Job, Privacy
 from agent.wire.mesh_calls import MetricCounts
+from agent.wire.training_work import WorkTotals
 
 JOB = Job("risk-00000001", "code", "visits", (), 5, 1, 32, 0.1, 0, 1, 120.0, "risk", ())
 PRIVATE = replace(JOB, privacy=Privacy(epsilon=3.0))
@@ -179,3 +181,15 @@ def test_noise_hides_few_constant_models_and_spoils_no_good_one():
         )
     assert holds[True] >= 100
     assert holds[False] == 0
+
+
+def test_a_language_model_without_a_token_or_a_loss_is_held_back():
+    own = replace(JOB, recipe="causal-lm")
+    shared = replace(own, dataset="shared:chats", shared_data=bytes(32))
+    assert "no token" in explain_hold(
+        shared, None, is_noise=False, untrained=explain_untrained(shared, WorkTotals(), of(loss=2.0))
+    )
+    assert "held-out" in explain_untrained(shared, WorkTotals(tokens=9), of())
+    assert not explain_untrained(shared, WorkTotals(tokens=9), of(loss=2.0))
+    assert not explain_untrained(own, WorkTotals(), of(loss=2.0)), "under a floor, sites do not tell their tokens"
+    assert not explain_untrained(JOB, WorkTotals(), ()), "own code need not evaluate"

@@ -9,6 +9,7 @@ from transformers import AutoTokenizer
 
 from agent.features.language.cli.causal_lm_recipe import USUAL_COLUMNS
 from agent.features.language.workers.causal_lm import samples
+from agent.features.language.workers.causal_lm.row_counts import NothingToLearn, RowLog
 from agent.features.language.workers.causal_lm.samples import IGNORED, SampleReader
 from tests.unit.workers.tiny_generators import SIZES, add_tokenizer
 
@@ -30,6 +31,7 @@ CHAT = [
         ("assistant", "6"),
     ]
 ]
+OF_AGENT = [{"role": "user", "content": "2+2?"}, {"role": "agent", "content": "4"}]
 
 
 @pytest.fixture
@@ -40,8 +42,14 @@ def tokenizer(tmp_path):
     return found
 
 
-def read(tokenizer, table, sequence=200):
+def read_counted(tokenizer, table, sequence=200):
     return SampleReader(tokenizer, USUAL_COLUMNS, SIZES["vocab_size"], sequence, 9).read(table)
+
+
+def read(tokenizer, table, sequence=200):
+    found, counts = read_counted(tokenizer, table, sequence)
+    counts.require_mostly_usable()
+    return found
 
 
 def learned(tokenizer, found):
@@ -71,9 +79,22 @@ def test_an_answer_that_the_template_shortens_later_is_learned_in_full(tokenizer
     assert second.tokens.tolist() == tokenizer.apply_chat_template(CHAT)["input_ids"]
 
 
-def test_a_long_chat_is_cut_off_with_a_warning(tokenizer, capsys):
-    assert learned(tokenizer, read(tokenizer, {"messages": [CHAT]}, sequence=50)) == ["hm|4</s>"]
-    assert "cut off after 50 tokens" in capsys.readouterr().err
+def test_rows_that_are_skipped_or_cut_are_counted_and_logged(tokenizer, capsys):
+    found, counts = read_counted(tokenizer, {"messages": [CHAT, CHAT[:3], OF_AGENT, None]}, sequence=50)
+    assert learned(tokenizer, found) == ["hm|4</s>"] * 2
+    assert (counts.rows, counts.skipped, counts.cut) == (4, 2, 1)
+    counts.require_mostly_usable()
+    log = RowLog()
+    for _ in range(10):
+        log.write(counts, "row {}".format)
+    lines = capsys.readouterr().err.splitlines()
+    assert len(lines) == 6, "each kind at its first and its tenth row"
+    assert "row 2 (10 such rows of 40 so far): it is skipped: a chat with the roles 'user', 'agent'" in lines[4]
+
+
+def test_chats_whose_answers_all_lie_beyond_the_sequence_are_refused(tokenizer):
+    with pytest.raises(samples.AnswerBeyondSequence, match="raise sequence"):
+        read(tokenizer, {"messages": [CHAT]}, sequence=10)
 
 
 def test_a_sites_own_files_hold_texts_or_tokens(tokenizer, tmp_path):
@@ -92,6 +113,9 @@ def test_a_sites_own_files_hold_texts_or_tokens(tokenizer, tmp_path):
         ({"text": ["a"], "messages": [CHAT]}, samples.NoSuchColumn, "exactly one"),
         ({"text": torch.ones(2)}, samples.CellOfWrongForm, "holds numbers"),
         ({"messages": [[{"from": "human"}]]}, samples.CellOfWrongForm, '"role": "user"'),
+        ({"messages": [OF_AGENT, CHAT, OF_AGENT]}, samples.NoAssistantTurn, "2 of 3 rows.*'agent'.*'assistant'"),
+        ({"text": ["", None]}, NothingToLearn, "all 2 rows"),
+        ({"text": ["\ud800"]}, samples.CellOfWrongForm, "broken Unicode"),
         ({"input_ids": [[1, 2.5]]}, samples.CellOfWrongForm, "whole numbers"),
         ({"path": ["shard.bin"]}, samples.CellOfWrongForm, "atoll dataset push"),
         ({"input_ids": ["[1, 288]"]}, samples.TokenBeyondVocabulary, "token 288.*has 288"),
@@ -106,7 +130,11 @@ def test_data_that_do_not_fit_are_refused(tokenizer, table, error, told):
 
 @pytest.mark.parametrize(
     ("template", "error"),
-    [(None, samples.NoChatTemplate), (PLAIN.replace("<assistant>", "?"), samples.AnswersNotFound)],
+    [
+        (None, samples.NoChatTemplate),
+        (PLAIN.replace("<assistant>", "?"), samples.AnswersNotFound),
+        ("{{ raise_exception('no system role') }}", samples.ChatRefused),
+    ],
 )
 def test_chats_need_a_template_that_shows_the_answers(tokenizer, template, error):
     tokenizer.chat_template = template
