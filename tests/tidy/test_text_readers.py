@@ -186,7 +186,7 @@ MACHINES = {
     # wheels, and what pip writes
     "cli/bundles/wheel_locking.py": {"_append", "_installed", "_pip", "_resolved"},
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
-    "daemon/jobs/results.py": {"AdminJobResults.checkpoint"},  # a blob
+    "daemon/jobs/results.py": {"AdminJobResults.checkpoint", "AdminJobResults.checkpoint_folder"},  # blobs
     "daemon/jobs/training_figures.py": {"TrainingFigures._read_files"},  # blobs
     "daemon/core/called_models.py": {"_called_by"},  # a blob
     "cli/jobs/dry_run_simulation.py": {"JobDryRun.printed"},  # a trainer's log

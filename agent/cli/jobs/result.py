@@ -30,7 +30,7 @@ from agent.cli.shared.svg_line_chart import Chart, svg
 from agent.drivers.system.state_files import BY_UMASK, open_replacement
 from agent.foundation.errors import AtollError, Busy, NotFound, Unreachable, UsageError
 from agent.wire.answers.jobs import PARAMETERS_HEADER, ROUND_HEADER, JobDetails, RoundRow, SavedCheckpoint
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import CAUSAL_LM, Job
 
 ABOUT = "job.json"
 """Tells whose results a folder holds, so that those of another job are never written over."""
@@ -111,6 +111,8 @@ def result(args: argparse.Namespace) -> int:
     else:
         if found.checkpoint:
             print(f"{clean(found.status.id)} is {clean(found.status.state)}; this is round {found.checkpoint.round}")
+            if (folder_round := found.checkpoint.folder_round) not in (None, found.checkpoint.round):
+                print(f"{FINE_TUNED} is of round {folder_round}")
         _print_written(found.written)
     return 1 if found.written.missing else 0
 
@@ -171,6 +173,7 @@ def _not_over(client: AdminClient, answer: JobDetails, options: ResultOptions) -
         else:
             assert found.checkpoint is not None, "it was written"
             reasons.append(f"the checkpoint of round {found.checkpoint.round} is in {found.written.folder}")
+            reasons += [f"it has no {name}: {error}" for name, error in found.written.missing.items()]
             mend += "; with --checkpoint, this is no error"
     done = f"{answer.round} of {answer.rounds} rounds"
     if answer.epochs:
@@ -186,10 +189,14 @@ def _write_checkpoint(client: AdminClient, answer: JobDetails, options: ResultOp
     about = _read_about(done.folder / ABOUT)
     saved = SavedCheckpoint.read(about.get("checkpoint") or {})
     latest = {"round": answer.round, "parameters": (answer.value or {}).get("parameters")}
-    if about.get("id") == answer.id and saved == latest and (done.folder / CHECKPOINT).is_file():
+    is_own = about.get("id") == answer.id
+    folder_round = saved.folder_round if is_own and (done.folder / FINE_TUNED).is_dir() else None
+    if is_own and latest.items() <= saved.items() and (done.folder / CHECKPOINT).is_file():
         done.files.append(done.folder / CHECKPOINT)  # a program that polls downloads each round only once
     else:
         saved = _download_checkpoint(client, done, answer)
+    if answer.code_recipe == CAUSAL_LM:
+        saved.folder_round = _fetch_checkpoint_folder(client, done, answer, folder_round)
     for name, text in _tables(JobDetails.merge(answer, {"checkpoint": saved})):
         _write(done, name, [text.encode()])
     return JobResult(answer, done, saved)
@@ -200,11 +207,30 @@ def _download_checkpoint(client: AdminClient, done: WrittenFiles, answer: JobDet
     pieces = client.download(f"/1/jobs/{answer.id}/result/checkpoint", headers)
     first = next(pieces, b"")  # a refusal leaves no folder behind
     tables = dict(_tables(answer))
-    _prepare_folder(done.folder, answer.id, {*tables, CHECKPOINT})
+    _prepare_folder(done.folder, answer.id, {*tables, CHECKPOINT, *([FINE_TUNED] if answer.code_recipe else [])})
     if not (done.folder / ABOUT).exists():  # it marks the folder as this job's, also if the command is interrupted
         _write(WrittenFiles(done.folder), ABOUT, [tables[ABOUT].encode()])
     _write(done, CHECKPOINT, chain([first], pieces))
     return SavedCheckpoint(round=int(headers[ROUND_HEADER]), parameters=headers[PARAMETERS_HEADER])
+
+
+def _fetch_checkpoint_folder(
+    client: AdminClient, done: WrittenFiles, answer: JobDetails, present: int | None
+) -> int | None:
+    """Bring the folder for transformers up to date, and return its round. ``present``: that of the one on disk."""
+    if present == answer.round:
+        _list_folder(done)
+        return present
+    show_activity("merging the model ...")
+    headers: dict[str, str] = {}
+    try:
+        _unpack(done, client.download(f"/1/jobs/{answer.id}/result/checkpoint-folder", headers))
+    except _Unwritable:
+        raise
+    except AtollError as error:
+        done.missing[f"newer {FINE_TUNED}" if present else FINE_TUNED] = error
+        return present
+    return int(headers[ROUND_HEADER])
 
 
 def _track(
@@ -389,24 +415,35 @@ def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: JobDetails) -
         return
     if is_only_model:
         show_activity("merging the model ...")
-    archive, target = done.folder / f".{FINE_TUNED}.tar", done.folder / FINE_TUNED
     try:
-        _write(WrittenFiles(done.folder), archive.name, client.download(f"/1/jobs/{answer.id}/result/folder"))
-        unpack_folder(archive, target)
-        done.files += sorted(path for path in target.rglob("*") if path.is_file())
-        if has_only_adapter(target):
-            done.left_out["merged model"] = NO_ROOM_TO_MERGE
+        _unpack(done, client.download(f"/1/jobs/{answer.id}/result/folder"))
     except _Unwritable:
         raise
-    except OSError as error:
-        raise _unwritable(target, error) from None
     except AtollError as error:
         if is_only_model:
             done.missing[FINE_TUNED] = error
         elif not isinstance(error, NotFound):
             done.left_out[FINE_TUNED] = str(error)
+
+
+def _unpack(done: WrittenFiles, pieces: Iterable[bytes]) -> None:
+    """Replace the folder for transformers with the content of a tar file; raises as ``_write``."""
+    archive, target = done.folder / f".{FINE_TUNED}.tar", done.folder / FINE_TUNED
+    try:
+        _write(WrittenFiles(done.folder), archive.name, pieces)
+        unpack_folder(archive, target)
+        _list_folder(done)
+    except OSError as error:
+        raise _unwritable(target, error) from None
     finally:
         archive.unlink(missing_ok=True)
+
+
+def _list_folder(done: WrittenFiles) -> None:
+    target = done.folder / FINE_TUNED
+    done.files += sorted(path for path in target.rglob("*") if path.is_file())
+    if has_only_adapter(target):
+        done.left_out["merged model"] = NO_ROOM_TO_MERGE
 
 
 def _write(done: WrittenFiles, name: str, pieces: Iterable[bytes]) -> None:

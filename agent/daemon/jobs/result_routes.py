@@ -3,6 +3,8 @@
 ======  ============================  ==================================================
 GET     /1/jobs/{job}/result/{part}   the bytes of a ``Part``, or with ``checkpoint`` the latest parameters
 ======  ============================  ==================================================
+
+``checkpoint-folder`` gives those of the recipe ``causal-lm`` as the part ``folder`` would.
 """
 
 import asyncio
@@ -59,18 +61,23 @@ class ResultOperations(Protocol):
         """The latest parameters of a job in any state; the caller closes the file. Errors as ``result``."""
         ...
 
+    async def checkpoint_folder(self, job: str) -> Checkpoint:
+        """As ``checkpoint``, as a tar file of a folder for transformers."""
+        ...
+
 
 def routes(operations: ResultOperations) -> list[web.RouteDef]:
     """Routes of this module, for ``AdminServer.start``."""
 
     async def result(request: web.Request) -> web.StreamResponse:
         part = request.match_info["part"]
-        if part not in (*get_args(Part), "checkpoint"):
+        if part not in (*get_args(Part), "checkpoint", "checkpoint-folder"):
             raise NotFound(f"a job's result has no part {part[:80]!r}")
         require_own_job(job := request.match_info["job"])
-        if part == "checkpoint":
+        if part.startswith("checkpoint"):
+            find = operations.checkpoint if part == "checkpoint" else operations.checkpoint_folder
             async with keeping_client_waiting(request):
-                checkpoint = await operations.checkpoint(job)
+                checkpoint = await find(job)
             with checkpoint.file:
                 record_for_login(request, f"download the checkpoint of round {checkpoint.round} of job {job}")
                 return await _send(request, checkpoint)

@@ -1,7 +1,8 @@
 """Finds a job's result files and its checkpoint (implements ``agent.daemon.jobs.result_routes``)."""
 
 import asyncio
-from collections.abc import Container, Mapping
+from collections.abc import AsyncIterator, Container, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -155,6 +156,21 @@ class AdminJobResults:
             mend=f"run the command at a site that trains, or after atoll job pause {job}",
         )
 
+    async def checkpoint_folder(self, job: str) -> Checkpoint:
+        """See ``ResultOperations.checkpoint_folder``."""
+        from agent.drivers.model_files.file_parts import FileOfParts, FilePart  # noqa: PLC0415 - loaded on first use
+
+        machine = self._driver.site.site_jobs.find(job)
+        # Own code may train tensors that stay at the sites, which shows only at the end.
+        if not machine.job.is_causal_lm:
+            raise NotFound(f"{job} has a directory for transformers only when it is over")
+        latest = await self.checkpoint(job)
+        with latest.file:  # the rounds may remove the blob before the trainer has started
+            async with self._export(machine) as (export, code):
+                path = await self._folder(machine.job, export, latest.file.fileno(), code)
+        content = FileOfParts(b"", [FilePart(path, 0, path.stat().st_size)])
+        return replace(latest, content=content, file=path.open("rb", buffering=0))
+
     async def _parameters(self, machine: JobMachine, digest: Digest) -> Path:
         """As ``_here``, with each name of a tied weight, and with an error that says how to get parameters back."""
         from agent.daemon.jobs.tied_weights import store_untied  # noqa: PLC0415 - loaded on first use
@@ -258,7 +274,21 @@ class AdminJobResults:
 
     async def _exported(self, machine: JobMachine, parameters: Digest, part: Part) -> Path:
         """Export the parameters, and evaluate an ONNX file here; the blob is kept like any that nothing refers to."""
-        path, code = await self._here(machine, parameters), None
+        path = await self._here(machine, parameters)
+        async with self._export(machine) as (job, code):
+            if part == "folder" and code is not None:
+                return await self._folder(machine.job, job, path, code)
+            check = await read_last_check(machine, self._blobs) or DataCheck(())
+            return await self._checked_export(machine.job, job, path, code, check.columns)
+
+    async def _folder(self, submitted: Job, job: Job, parameters: Path | int, code: JobFiles | None) -> Path:
+        assert code is not None, "only code has a folder"
+        return await self._stored(await self._trainers.export_folder(job, parameters, self._data(submitted), code))
+
+    @asynccontextmanager
+    async def _export(self, machine: JobMachine) -> AsyncIterator[tuple[Job, JobFiles | None]]:
+        """Wait for the turn to export; yield the job with the export's id, and its files."""
+        code = None
         if machine.job.code:
             site_jobs, whole = self._driver.site.site_jobs, replace(machine.job, start=b"")
             # Other files than the code are fetched below.
@@ -275,16 +305,12 @@ class AdminJobResults:
             code = JobFiles(files[whole.code], files.get(whole.base), files.get(whole.wheels))
         job = replace(machine.job, id=export_id(machine.job.id))
         async with self._exporting:
-            data, self._exported_job = self._data(machine.job), job
+            self._exported_job = job
             try:
-                if part == "folder" and code is not None:
-                    return await self._stored(await self._trainers.export_folder(job, path, data, code))
-                check = await read_last_check(machine, self._blobs) or DataCheck(())
-                model = await self._checked_export(machine.job, job, path, code, check.columns)
+                yield job, code
             finally:
                 self._exported_job = None
                 await self._trainers.release(job.id)
-        return model
 
     async def _checked_export(
         self, submitted: Job, job: Job, parameters: Path, code: JobFiles | None, columns: Columns, fallback: str = ""

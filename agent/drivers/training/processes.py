@@ -671,10 +671,13 @@ class Trainers:
             raise AttemptFailed(what, summary=what, cause="code")
         return replace(made, rows=verdict.rows)
 
-    async def export_folder(self, job: Job, parameters: Path, data: LocalData | None, code: JobFiles) -> Path | None:
+    async def export_folder(
+        self, job: Job, parameters: Path | int, data: LocalData | None, code: JobFiles
+    ) -> Path | None:
         """As ``export``, but as a tar file of a folder for transformers; None if the model is not one of theirs.
 
         If this site has no room to merge an adapter into its base, the folder has only the adapter.
+        ``parameters`` may be the descriptor of an open file.
         """
         async with self._result_trainer(job, data, code) as trainer:
             if not trainer.loaded.has_folder:
@@ -682,7 +685,9 @@ class Trainers:
             free_bytes = await asyncio.to_thread(trainer.free_bytes)
             can_merge = self._room(trainer.limits).can_merge(trainer.loaded.size, free_bytes)
             request = ExportRequest("folder.tar", as_folder=True, is_unmerged=not can_merge)
-            with opened(parameters) as descriptor:
+            with (
+                opened(parameters) if isinstance(parameters, Path) else contextlib.nullcontext(parameters) as descriptor
+            ):
                 await trainer.ask(request, [descriptor], expect=Written, timeout_s=EXPORT_S_MAX)
         return self._result(job, request.file, trainer.folder.name)
 
