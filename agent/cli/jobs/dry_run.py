@@ -19,7 +19,7 @@ from agent.cli.datasets.push import read_sharding_options
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes
+from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes, with_recipe_name
 from agent.cli.jobs.dry_run_dataset import DryRunDataset
 from agent.cli.jobs.dry_run_simulation import TRIAL_LIMITS, DryRunRound, JobDryRun, SiteFailed
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, NO_ROOM_TO_MERGE, has_only_adapter, unpack_folder
@@ -33,6 +33,7 @@ from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import prepared_start
 from agent.cli.jobs.submit import FILE_BYTES_MAX
 from agent.cli.jobs.train_signature import takes_run
+from agent.cli.jobs.training_formatting import ended_before_epochs
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
@@ -44,11 +45,12 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.ids import JobId
 from agent.foundation.toml_reading import parse_toml
 from agent.logic.bundles.code_bundle import CodeBundle
-from agent.logic.bundles.column_kinds import caveat_warnings
+from agent.logic.bundles.column_kinds import caveat_warnings, unused_rows_warning
 from agent.logic.bundles.missing_packages import lacking
 from agent.logic.bundles.notation import parse_notation
 from agent.logic.datasets.index import DatasetIndex
 from agent.logic.federation.job_spec import JobSpec
+from agent.logic.federation.rounds.publication_check import explain_untrained
 from agent.logic.federation.state.job_register_transitions import blob_digest
 from agent.logic.federation.state.metric_averaging import measured
 from agent.logic.training.shard_selection import shared_data_of, validation_positions
@@ -104,7 +106,7 @@ def try_job(args: argparse.Namespace) -> int:
     file = Path(args.file)
     text = read_text(file, FILE_BYTES_MAX)
     raw = parse_toml(text, args.file)
-    spec = parse_job_file(raw, text)
+    spec = written = parse_job_file(raw, text)
     if args.rounds and not spec.evaluate_only:
         spec = replace(spec, rounds=args.rounds)
     if not args.data.exists():
@@ -136,7 +138,7 @@ def try_job(args: argparse.Namespace) -> int:
             spec = replace(spec, sites_min=spec.region_sites_min)
         if spec.regions and not args.json:
             print("regions are not simulated: all sites are averaged together")
-        job = replace(spec, start="").job(identifier=JobId(spec.name), committee=())
+        job = with_recipe_name(replace(spec, start="").job(identifier=JobId(spec.name), committee=()), written)
         replaced = _replaced(args, spec, raw, has_predict=code is not None and code.has_predict)
         job = replace(job, contract=replaced.contract, takes_run=takes_run(code))
         base_path, start_path = base.path if base else None, start.path if start else None
@@ -189,6 +191,7 @@ async def _try(
             await _train(trial, results, job, getattr(args, "on_round", lambda *_: None), as_json=args.json)
             _show_printed(trial, 0)
             results.warnings = await _warnings(trial) + lost_classes(bundle, replaced)
+            _check_work(trial, results, job, is_shortened=bool(args.rounds))
             if job.privacy.epsilon and not job.evaluate_only:
                 await _compare_without_noise(trial, results, job, as_json=args.json)
             if not job.evaluate_only:
@@ -237,6 +240,15 @@ async def _train(
         print(note_on([*trial.means]))
     if job.is_split and results.rounds[-1].totals != NO_WORK and not as_json:
         print(_describe_work(results.rounds[-1].totals))
+
+
+def _check_work(trial: JobDryRun, results: _Results, job: Job, *, is_shortened: bool) -> None:
+    """Note if the job has trained or evaluated nothing, or less than its file asks for."""
+    last = results.rounds[-1]
+    if why := explain_untrained(job, last.totals, last.metrics):
+        results.problems.append(f"the result is of no use: {why}; check the data, and what is held out")
+    if job.passes and not (trial.is_complete or is_shortened) and last.round == job.rounds:
+        results.warnings.append(ended_before_epochs(job.rounds, last.totals.passes, job.passes))
 
 
 def _describe_sites(job: Job, samples: list[int], index: DatasetIndex | None) -> list[str]:
@@ -298,6 +310,11 @@ async def _warnings(trial: JobDryRun) -> list[str]:
     """What may make the model wrong although the job runs."""
     report, verdict = await trial.report(), await trial.check_load()
     found = [*caveat_warnings(report.columns)] if report is not None else []
+    for site, of_site in enumerate(await trial.reports()):
+        if of_site is not None and (unused := unused_rows_warning(of_site)):
+            found.append(f"site {site + 1} {unused}")
+            if site:  # what the first has printed is always shown
+                _show_printed(trial, site)
     if verdict == "unknown":
         print(f"atoll: {LOAD_UNCHECKED}", file=sys.stderr)
     function = {"dependent": "load", "in evaluate": "evaluate"}.get(verdict)
@@ -309,7 +326,8 @@ async def _export(trial: JobDryRun, results: _Results, *, publish: str, as_json:
         made = await trial.export()
     except SiteFailed as failed:
         if publish:
-            results.problems.append(f"the result has no ONNX model, and cannot be published: {failed.error}")
+            what = "cannot be published" if trial.kind else "has no ONNX model, and cannot be published"
+            results.problems.append(f"the result {what}: {failed.error}")
         else:
             print(f"atoll: no model.onnx: {failed.error}", file=sys.stderr)
         return

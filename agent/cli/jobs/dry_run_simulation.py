@@ -155,6 +155,10 @@ class JobDryRun:
         """The columns that the code has read at the first site."""
         return await self._trainers.report(self._jobs[0])
 
+    async def reports(self) -> list[DataReport | None]:
+        """As ``report``, for each site."""
+        return [await self._trainers.report(job) for job in self._jobs]
+
     async def check_load(self) -> str:
         """Whether ``load`` computes across rows, as ``LoadCheckReply`` tells it."""
         if self._code is None:

@@ -5,6 +5,7 @@ import json
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 
 from agent.cli.jobs.metrics_formatting import (
@@ -23,6 +24,7 @@ from agent.cli.jobs.training_formatting import (
     TITLES,
     cell,
     columns_of,
+    ended_before_epochs,
     epochs_done,
     least_busy_first,
     open_round_in_words,
@@ -107,7 +109,7 @@ def list_jobs(args: argparse.Namespace) -> int:
         [
             (
                 row.id,
-                row.recipe,
+                row.code_recipe or row.recipe,
                 row.dataset,
                 row.state,
                 ", ".join(filter(None, (rounds_done(row), epochs_done(row)))),
@@ -367,6 +369,9 @@ def _early_stop(answer: JobSummary) -> Iterator[str]:
     done, most = answer.round, answer.rounds
     if answer.patience and answer.state == "finished" and done < most:
         yield f"stopped early after round {done} of {most} (patience = {answer.patience})"
+    is_last_done = answer.state in ENDED and done >= most
+    if is_last_done and answer.epochs and (epochs := answer.epochs_done or 0.0) < answer.epochs:
+        yield f"EPOCHS NOT DONE: {ended_before_epochs(most, epochs, answer.epochs)}"
 
 
 def cautions(answer: JobDetails) -> list[str]:
@@ -445,6 +450,26 @@ def _instant(unix_s: float | None) -> str:
     return datetime.fromtimestamp(unix_s, UTC).strftime("%Y-%m-%d %H:%M:%SZ")
 
 
+class _RunningWarnings:
+    """Prints the warnings of a job that counts steps while it runs, because it may do so for days."""
+
+    def __init__(self, client: AdminClient, job: str) -> None:
+        self._client, self._job = client, job
+        self._next_round = 1
+        """It doubles, because each look asks all sites."""
+        self._printed: list[str] = []
+
+    def print_new(self, change: WatchedJob) -> None:
+        if change.state in ENDED or change.round < self._next_round or not (change.training and change.training.step):
+            return
+        with suppress(Unreachable):  # the agent restarts, and the next change asks again
+            lines = _warnings(read_last_rounds(self._client, self._job))
+            for line in lines:
+                if line not in self._printed:
+                    print(line, flush=True)
+            self._printed, self._next_round = lines, 2 * change.round
+
+
 def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
     """Print a line for each change until the job has ended; 1 if it did not finish."""
     state, last = "waiting", ""
@@ -452,6 +477,7 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
     """The metrics that were printed last, and the round that has made them."""
     figures: list[str] = []
     client = client.for_job(job)
+    warnings = _RunningWarnings(client, job)
     for change in _changes(client, job):
         state = change.state
         if as_json:
@@ -472,6 +498,7 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
                     lines += figures
                 print("\n".join(lines), flush=True)
                 last = news
+            warnings.print_new(change)
         if state in ENDED:
             if not as_json:
                 shown = read_last_rounds(client, job)

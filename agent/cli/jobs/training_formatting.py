@@ -82,6 +82,12 @@ def epochs_done(job: JobRow | JobSummary) -> str:
     return f"epoch {job.epochs_done:.2f}" + (f"/{job.epochs}" if job.epochs else "")
 
 
+def ended_before_epochs(rounds: int, done: float, epochs: int) -> str:
+    """Say that a job's ``rounds`` were over before its ``epochs``."""
+    mend = "round_steps or round_seconds" if rounds == ROUNDS_MAX else "rounds"
+    return f"round {rounds:,} was the job's last, after {done:.4g} of its {epochs} epochs; to train all, raise {mend}"
+
+
 def training_in_words(job: JobSummary) -> list[str]:
     """As ``rates_in_words``, for the whole job."""
     if (training := job.training) is None:

@@ -6,8 +6,9 @@ from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.datasets.versions import require_current
 from agent.foundation.errors import Refused, UsageError
 from agent.logic.federation.job_spec import JobSpec
+from agent.logic.federation.round_limit import check_rounds_suffice, warn_of_rounds
 from agent.logic.site.site import Site
-from agent.wire.catalog_documents import SHARED_PREFIX
+from agent.wire.catalog_documents import SHARED_PREFIX, Job
 from agent.wire.documents.shared_dataset import SharedDataset, find_current
 from agent.wire.questions import DATASET_NAMES, NOTHING
 from agent.wire.residency_matching import stays_within
@@ -34,6 +35,19 @@ async def resolve_shared_data(site: Site, questions: SiteQuestions, spec: JobSpe
             mend=f"write residency = [{wanted}] in the job file, or a part of that",
         )
     return version.index
+
+
+def check_length(site: Site, job: Job) -> str:
+    """Return a warning if the job may end before its epochs.
+
+    Raises:
+        UsageError: see ``check_rounds_suffice``.
+    """
+    if not job.leases_samples:
+        return ""
+    samples, sites = require_current(site, job.shared_name).train_samples, 1 + len(living_names(site))
+    check_rounds_suffice(job, samples, sites)
+    return warn_of_rounds(job, samples, sites)
 
 
 def has_shared_namesake(site: Site, dataset: str) -> bool:

@@ -49,6 +49,7 @@ from agent.foundation.fleet_answers import merge_unanswered
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.foundation.valid_name_patterns import JOB_ID
+from agent.logic.bundles.code_bundle import RECIPE
 from agent.logic.election.committee_selection import SIZES, CommitteeCandidate, choose_committee, choose_regions
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.state.events import Observed
@@ -182,7 +183,8 @@ class AdminJobs:
             reason = self._withheld(job)
         return JobState(
             id=job.id,
-            recipe=job.recipe,
+            recipe=RECIPE if job.is_causal_lm else job.recipe,
+            code_recipe=job.recipe if job.is_causal_lm else "",
             code=job.code.hex(),
             dataset=job.dataset,
             state="running" if state == "exporting" else state,
@@ -503,12 +505,16 @@ class AdminJobs:
         ]
 
     async def job_warning(self, job: Job) -> str:
-        """What the author of a new job should know; empty if nothing."""
-        from agent.daemon.datasets.job_drafts import has_shared_namesake  # noqa: PLC0415
+        """What the author of a new job should know; empty if nothing.
+
+        Raises:
+            UsageError: its epochs need more rounds than a job can have.
+        """
+        from agent.daemon.datasets.job_drafts import check_length, has_shared_namesake  # noqa: PLC0415
         from agent.daemon.jobs.draft_checks import unserved_result  # noqa: PLC0415
 
         missing = "" if job.shared_name else without_data(job.dataset, self._site.settings.datasets, this_site())
-        found = [missing, unserved_result(self._site, job)]
+        found = [missing, unserved_result(self._site, job), check_length(self._site, job)]
         if has_shared_namesake(self._site, job.dataset):
             found.append(f'for the shared dataset of that name, write dataset = "shared:{job.dataset}"')
         if not missing and not self._site.settings.can_train:
@@ -687,7 +693,8 @@ def _tombstone_row(job: Job, stone: Tombstone) -> JobRow:
     """As ``_brief``, for a job of which only a tombstone is left."""
     return JobRow(
         id=job.id,
-        recipe=job.recipe,
+        recipe=RECIPE if job.is_causal_lm else job.recipe,
+        code_recipe=job.recipe if job.is_causal_lm else "",
         code=job.code.hex(),
         dataset=job.dataset,
         state=stone.end,

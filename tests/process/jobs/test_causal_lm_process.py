@@ -85,6 +85,62 @@ def test_lora_on_each_sites_own_chats_is_served_and_loads_in_peft(sites, folder)
     assert answer[0] == tokenizer.decode(merged[0, -1].argmax()) == "#"
 
 
+def push_chats(site, folder, name, train_roles):
+    """Share chats whose answers have these roles in turn; all that are held out are right."""
+    for part, roles in {"train": train_roles * 100, "val": ["assistant"] * 4}.items():
+        chats = [{"messages": [*QUESTION, {"role": role, "content": f"#{n}"}]} for n, role in enumerate(roles)]
+        (folder / name / part).mkdir(parents=True)
+        (folder / name / part / "a.jsonl").write_text("".join(f"{json.dumps(chat)}\n" for chat in chats))
+    site.cli("dataset", "push", str(folder / name), "--name", name)
+
+
+def submit(site, folder, keys, *options):
+    (folder / "job.toml").write_text(f'{JOB}base = "tiny"\n{keys}')
+    return atoll("job", "submit", folder / "job.toml", "--config", site.config, *options)
+
+
+def test_a_running_job_warns_of_skipped_chats_and_its_checkpoint_loads(sites, folder):
+    site = sites[0]
+    push_chats(site, folder, "mixed", ["assistant", "assistant", "agent"])
+    keys = 'dataset = "shared:mixed"\nbatch = 1\nepochs = 1000\nlearning_rate = 0.01\n'
+    assert "a job has at most 10,000" in submit(site, folder, f"{keys}round_steps = 1").stderr
+    submitted = submit(site, folder, f"{keys}round_steps = 30", "--json")
+    assert submitted.returncode == 0, submitted.stderr
+    job = json.loads(submitted.stdout)["id"]
+    try:
+        wait_for(lambda: site.get(f"/1/jobs/{job}")["round"] > 1, 600, "two rounds are done", sites)
+        assert "% of the rows that it has read" in atoll("job", "show", job, "--config", site.config).stdout
+        assert "causal-lm" in atoll("job", "list", "--config", site.config).stdout
+        early = atoll("job", "result", job, "--out", folder / "early", "--config", site.config)
+        assert (folder / "early/checkpoint/fine-tuned").is_dir(), early.stderr
+    finally:
+        site.cli("job", "cancel", job)
+    trained, base = (
+        transformers.AutoModelForCausalLM.from_pretrained(folder / name)
+        for name in ("early/checkpoint/fine-tuned", "tiny")
+    )
+    assert not trained.model.norm.weight.equal(base.model.norm.weight)
+
+
+@pytest.mark.prove
+def test_a_job_that_has_trained_on_no_chat_publishes_nothing(sites, folder):
+    push_chats(sites[0], folder, "agents", ["agent"])
+    keys = 'dataset = "shared:agents"\nbatch = 4\nepochs = 1\nround_steps = 10\npublish = "untrained"\n'
+    watched = submit(sites[0], folder, keys, "--watch")
+    assert watched.returncode == 1
+    running, ended = watched.stdout.split("held back: it was trained on no token")
+    assert "WARNING" in running
+    assert "published as" not in ended
+
+
+@pytest.mark.prove
+def test_a_tokenizer_that_sites_cannot_serve_is_refused_at_the_submission(sites, folder):
+    file = shutil.copytree(folder / "tiny", folder / "undecoded") / "tokenizer.json"
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"decoder": None}))
+    (folder / "job.toml").write_text(f'{JOB}base = "undecoded"\ndataset = "chats"\npublish = "undecoded"')
+    assert "its decoder is none" in atoll("job", "submit", folder / "job.toml", "--config", sites[0].config).stderr
+
+
 @pytest.mark.prove
 def test_a_model_from_a_configuration_learns_a_shared_text_and_completes_it(sites, folder):
     shutil.copytree(folder / "tiny", folder / "configuration", ignore=shutil.ignore_patterns("*.safetensors"))

@@ -10,6 +10,8 @@ from tests.unit.features.privacy.logic.test_privacy_job_keys import job_of
 
 
 class Unexportable:
+    kind = ""
+
     async def export(self) -> None:
         raise SiteFailed(0, AttemptFailed("an operator is missing"))
 

@@ -114,6 +114,15 @@ def test_watching_prints_a_line_for_each_change_and_ends_with_the_job(canned: "C
     assert "accuracy 0.5000  loss 1.2500  2 updates, 1200 samples  aggregator berlin (election 1)" in lines[1]
 
 
+@pytest.mark.parametrize("done", [1.5, 2.0])
+def test_a_job_whose_rounds_were_over_before_its_epochs_says_so(
+    canned: "CannedSite", atoll: "Atoll", done: float
+) -> None:
+    canned.changes = [change("finished", 10_000, rounds=10_000, epochs=2, epochs_done=done)]
+    told = f"EPOCHS NOT DONE: round 10,000 was the job's last, after {done:g} of its 2 epochs"
+    assert (told in atoll("job", "watch", ID).out) == (done < 2)
+
+
 @pytest.mark.parametrize("state", ["failed", "cancelled"])
 def test_a_job_that_did_not_finish_is_exit_code_1(canned: "CannedSite", atoll: "Atoll", state: str) -> None:
     canned.changes = [change(state, 1, reason="too few updates")]
