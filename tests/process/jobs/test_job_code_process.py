@@ -51,6 +51,15 @@ QUOTING = SOURCE.replace(
 """,
 )
 """Fails in its first round, with a message such as those that quote a row."""
+OPENING = (
+    SOURCE.replace("from brought import _json", "import _json")
+    + """
+
+def train(model, data):
+    open("base/model.safetensors", "rb").close()
+    model[1].bias.data += 0.01
+"""
+)
 
 
 def bind(site: Daemon) -> None:
@@ -181,3 +190,27 @@ def failed_job(source: str, berlin: Daemon, rome: Daemon) -> dict[str, Any]:
 
     found: dict[str, Any] = wait_for(failed, 40.0, "the job fails", [berlin, rome])
     return found
+
+
+def test_a_job_can_still_open_its_base_after_another_job_has_brought_the_same() -> None:
+    with that_met({"rome": "IT"}, bind) as (rome,):
+        (rome.folder / "cancer.py").write_text(OPENING)
+        (base := rome.folder / "tiny").mkdir()
+        (base / "config.json").write_text('{"model_type": "tiny"}')
+        save_file({"0.weight": np.eye(2), "0.bias": np.zeros(2)}, base / "model.safetensors")
+
+        def submit(rounds: int) -> dict[str, Any]:
+            keys = 'code = "cancer.py"\ndataset = "patients"\nbase = "tiny"\nshare = ["1.*"]\nsites_min = 1'
+            (file := rome.folder / "cancer.toml").write_text(f'name = "cancer"\nrounds = {rounds}\n{keys}')
+            return rome.json("job", "submit", str(file))
+
+        def wait_for_rounds(job: str) -> None:
+            goal = rome.listed_job(job)["round"] + 3
+            wait_for(lambda: "Error" in rome.log() or rome.listed_job(job)["round"] >= goal, 60.0, "the job goes on")
+            assert "Error" not in rome.log()
+
+        first = submit(10_000)
+        wait_for(lambda: rome.cli("code", "approve", first["code"], ok=False).returncode == 0, 20.0, "the code arrives")
+        wait_for_rounds(first["id"])
+        submit(1)
+        wait_for_rounds(first["id"])
