@@ -27,6 +27,8 @@ class AtollError(Exception):
 
     code = ""
     """Names the class in the admin API, where the HTTP status does not."""
+    summary = ""
+    """What other sites of a job may learn of the error; by default only its type and line."""
 
     def __init__(self, what: str, *, why: str = "", mend: str = "") -> None:
         """Compose the message: ``what``, then ``why``, then how to ``mend`` it."""

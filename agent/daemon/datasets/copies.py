@@ -12,7 +12,7 @@ from agent.daemon.core.findings import Finding
 from agent.daemon.core.holdings import Change
 from agent.daemon.core.site_names import name_of
 from agent.daemon.datasets.shard_cache import ShardCache
-from agent.daemon.datasets.versions import list_versions_in_use
+from agent.daemon.datasets.versions import is_running, list_versions_in_use
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import SiteId
@@ -115,7 +115,7 @@ class Copies:
                     remedy,
                     alert_key=f"dataset copy {version.title}",
                 )
-            if lost := sorted(name_of(site, holder) for holder in version.holders if not self._is_running(holder)):
+            if lost := sorted(name_of(site, holder) for holder in version.holders if not is_running(site, holder)):
                 left = len(version.holders) - len(lost)
                 yield Finding(
                     "dataset-holders",
@@ -127,17 +127,12 @@ class Copies:
                     alert_key=f"dataset holders {version.title}",
                 )
 
-    def _is_running(self, holder: SiteId) -> bool:
-        member = self._site.swim.members().get(holder)
-        is_alive = member is not None and member.state in ("alive", "suspect")
-        return holder == self._site.me or (is_alive and not self._site.identities.is_gone(holder))
-
     def find_held(self, target: SiteId, _change: Change) -> list[str]:
         """Name the versions of which a site is to keep a copy."""
         return [version.title for version in list_versions_in_use(self._site) if target in version.holders]
 
     async def find_only_copies(self, target: SiteId, _change: Change) -> list[str]:
-        """Name the versions that a site holds or has held, and of which no other confirms a complete copy."""
+        """Name the versions that a site holds or has held, and of which no other keeps a complete copy."""
         versions = list_versions_in_use(self._site)
         holders = {version: {*version.holders, *version.former_holders} for version in versions}
         others = {version: sites - {target} for version, sites in holders.items() if target in sites}
@@ -145,5 +140,10 @@ class Copies:
         return [
             version.title
             for version, sites in others.items()
-            if all(self._describe(version, site, answers[site]).state != "complete" for site in sites)
+            if not any(_keeps_everything(answers[site], version) for site in sites)
         ]
+
+
+def _keeps_everything(found: SiteShards | AtollError, version: SharedDataset) -> bool:
+    held = None if isinstance(found, AtollError) else found.versions.get(version.index.hex())
+    return held is not None and held.is_complete and held.is_kept

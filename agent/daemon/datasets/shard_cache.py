@@ -8,7 +8,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -56,6 +56,7 @@ class ShardCache:
         self._basis: object = None
         self._sources: dict[Digest, tuple[SharedDataset, int]] = {}
         """A version and the size of each blob that may be here."""
+        self._possible_shards: dict[str, frozenset[Digest]] = {}
         self._needs_room = False
         self._is_due, self._has_looked = asyncio.Event(), asyncio.Event()
         core.site.dataset_blobs.on_fetched = self._fetched
@@ -69,7 +70,7 @@ class ShardCache:
             AtollError: the catalog lacks the dataset, this site may not have it, or no site sends it.
         """
         if digest not in self._indexes:
-            with self._asking_for(digest):
+            with self._asking_for(digest), _telling_other_sites():
                 await self._wait_for_document(digest)
                 with self._using([digest]):
                     while digest not in self._indexes:
@@ -86,14 +87,16 @@ class ShardCache:
         Raises:
             AtollError: as ``index``; or the job may not use the dataset, or the shards do not fit into the cache.
         """
-        with self._asking_for(Digest(job.shared_data)):
+        with self._asking_for(Digest(job.shared_data)), ExitStack() as pinned:
             index = await self.index(Digest(job.shared_data))
-            self._require_allowed(job)
-            if not all(0 <= place < len(index.shards) for place in shards):
-                raise Malformed(f"the dataset has only {len(index.shards):,} shards")
-            digests = {place: index.shards[place].digest for place in shards}
-            with self._using(digests.values()):
-                yield {place: await self._verified_path(digest) for place, digest in digests.items()}
+            with _telling_other_sites():
+                self._require_allowed(job)
+                if not all(0 <= place < len(index.shards) for place in shards):
+                    raise Malformed(f"the dataset has only {len(index.shards):,} shards")
+                digests = {place: index.shards[place].digest for place in shards}
+                pinned.enter_context(self._using(digests.values()))
+                paths = {place: await self._verified_path(digest) for place, digest in digests.items()}
+            yield paths
 
     def prefetch(self, job: Job, shards: Sequence[int]) -> None:
         """Begin to fetch, in this order, as many shards as fit. This replaces the job's earlier list."""
@@ -163,7 +166,7 @@ class ShardCache:
                 raise Unreachable(
                     "a file of the shared dataset cannot be fetched",
                     why=failure.reason if failure else f"nothing has arrived for {STALLED_S:.0f} s",
-                    mend="atoll dataset show says where its copies are",
+                    mend="start a site that atoll dataset show lists, or repeat atoll dataset push",
                 )
             await self._has_looked.wait()
 
@@ -182,6 +185,9 @@ class ShardCache:
         """Whether this site is a former holder, and does not know yet that the present ones have everything."""
         return self._site.me in version.former_holders and version not in self._handed_over
 
+    def _must_keep(self, version: SharedDataset) -> bool:
+        return self._site.me in version.holders or self.is_handing_over(version)
+
     def note_handed_over(self, version: SharedDataset) -> None:
         """All holders have a complete copy, so what this site has is only a cache."""
         self._handed_over.add(version)
@@ -194,10 +200,17 @@ class ShardCache:
         here = [shard.bytes for shard in shards if shard.digest in held]
         missing = (digest for digest in (version.index, *(shard.digest for shard in shards)) if digest not in held)
         failure = next(filter(None, map(self._plan.failures.get, missing)), None)
-        problem = self._unreadable.get(version.index, failure.reason if failure else "")
+        problem = failure.reason if failure else ""
+        if problem and index is None:
+            problem = f"it lacks the dataset's index, which a push of the same files brings back: {problem}"
+        problem = self._unreadable.get(version.index, problem)
         is_complete = bool(shards) and len(here) == len(shards) and version.index in held
         return HeldShards(
-            shards=len(here), bytes=sum(here), is_complete=is_complete, problem=problem[:REASON_CHARS_MAX]
+            shards=len(here),
+            bytes=sum(here),
+            is_complete=is_complete,
+            is_kept=self._must_keep(version),
+            problem=problem[:REASON_CHARS_MAX],
         )
 
     async def run(self) -> None:
@@ -242,7 +255,8 @@ class ShardCache:
 
     def _claim(self, versions: Sequence[SharedDataset]) -> None:
         """Tell the plan and the site which blobs belong to datasets, if that has changed."""
-        self._handed_over.intersection_update(versions)
+        is_gone = self._site.identities.is_gone  # without such a holder, what is left here may be the last copy
+        self._handed_over.intersection_update(version for version in versions if not any(map(is_gone, version.holders)))
         self.pushes.expire(monotonic_s())
         basis = versions, {*self._indexes}, {*self._handed_over}, self.pushes.changes
         if basis == self._basis:
@@ -260,8 +274,20 @@ class ShardCache:
                     self._sources[digest] = version, size
             copied += sizes if self._site.me in version.holders else ()
             spared += sizes if self.is_handing_over(version) else (version.index,)
+            copied += (version.index,) if self.is_handing_over(version) else ()  # without it, no shard is offered
+        self._note_possible_shards(versions)
+        spared += (digest for digests in self._possible_shards.values() for digest in digests)  # versions share shards
         self._plan.follow({digest: size for digest, (_, size) in self._sources.items()}, copied, spared)
-        self._core.driver.feed(ShardsClaimed(claims))
+        self._core.driver.feed(ShardsClaimed(claims, self._possible_shards))
+
+    def _note_possible_shards(self, versions: Sequence[SharedDataset]) -> None:
+        """Only what was here when the index was first missed counts, so that later blobs cannot fill the disk."""
+        before = self._possible_shards
+        self._possible_shards = {
+            version.title: before[version.title] if version.title in before else frozenset(self._site.held)
+            for version in versions
+            if version.index not in self._indexes and self._must_keep(version)
+        }
 
     def _carry_out(self, now: float) -> None:
         running = {job.id for job in list_running_jobs(self._site)}
@@ -285,6 +311,16 @@ class ShardCache:
         """The committees of its jobs, which as a rule train too."""
         jobs = (job for job in list_running_jobs(self._site) if job.shared_data == version.index)
         return tuple(dict.fromkeys(site for job in jobs for site in job.committee))[:PEERS_MAX]
+
+
+@contextmanager
+def _telling_other_sites() -> Iterator[None]:
+    """Let ``atoll job show`` at any site say what is wrong, and its remedy. The cache's errors quote no samples."""
+    try:
+        yield
+    except AtollError as error:
+        error.summary = "; ".join(filter(None, (error.what, error.mend)))
+        raise
 
 
 def _read_index(path: Path) -> DatasetIndex:

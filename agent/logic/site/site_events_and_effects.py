@@ -149,6 +149,8 @@ class ShardsClaimed(Struct):
     """All blobs of shared datasets that may be here. Only ``ShardsPlanned`` deletes these."""
 
     claims: Mapping[Digest, ShardClaim]
+    possible_shards: Mapping[str, frozenset[Digest]]
+    """For each ``NAME:VERSION`` that this site keeps without knowing its index, the blobs that may belong to it."""
 
 
 class WantedShard(Struct):

@@ -55,6 +55,8 @@ class HeldShards(JsonObject):
     shards: int
     bytes: int
     is_complete: bool
+    is_kept: bool
+    """False if the shards are only in its cache, and may go at any time."""
     problem: str
     """Why its copy does not grow; empty if nothing has failed."""
 

@@ -428,7 +428,12 @@ def restore_shop(fleet):
 
 def retire(fleet):
     hub, words = fleet.hub, ("site", "retire", "shop-1", "--grace", "1s", *fleet.admin)
-    assert named_in(said_by(hub, *words, code=1), "retire") == {"only_served", "events", "labels"}
+    assert named_in(said_by(hub, *words, code=1), "retire") == {
+        "only_served",
+        "only_dataset_copies",
+        "events",
+        "labels",
+    }
     assert fleet.has_only_served()
     of_hub = {row["kind"] for row in fleet.other.get("/1/holdings", operation="retire", name=hub.name)["holdings"]}
     assert of_hub >= {"guests", "renewals", "committees"}

@@ -159,18 +159,47 @@ def test_a_push_that_meets_a_damaged_line_goes_on_after_it_is_mended(sites, tmp_
 def test_the_only_copy_is_known_and_can_be_handed_over(sites):
     hub, west = sites["hub"], sites["west"]
 
-    def only_copies() -> list[str]:
-        rows = west.get("/1/holdings", operation="retire", name="hub")["holdings"]
+    def only_copies(site: str = "hub") -> list[str]:
+        rows = west.get("/1/holdings", operation="retire", name=site)["holdings"]
         return [name.partition(":")[0] for row in rows if row["kind"] == "only_dataset_copies" for name in row["names"]]
 
     wait_for(lambda: only_copies() == ["notes"], 30, "only the hub has the notes")
     assert "complete copies are at far" in hub.cli("dataset", "keep", "notes", "--sites", "far").stdout
     assert not only_copies()
+    wait_for(lambda: only_copies("far") == ["notes"], 30, "what the hub still has is only a cache")
+    refusal = hub.cli("site", "retire", "far", "--grace", "1s", ok=False).stderr
+    assert "data be lost without far" in refusal
+    assert "atoll dataset keep" in refusal
     hub.cli("dataset", "remove", "notes")
     for site in (hub, sites["far"]):
         wait_for(lambda site=site: not shards_at(site, "notes"), 30, "nothing names them")
         assert len(site.json("blobs", "collect")["removed"]) > 20
     assert "it was removed" in hub.cli("dataset", "show", "notes", ok=False).stderr
+
+
+def test_a_holder_without_its_index_keeps_the_shards(sites, tmp_path):
+    north, file = sites["north"], lines(tmp_path, "last.jsonl", 300)
+    push_again = "dataset", "push", str(file), "--sites", "north", "--residency", "DE", *admin_key(sites)
+    version = north.json(*push_again)["version"]
+    folder = north.state_dir / "blobs/data"
+    (index,) = folder.glob(f"{version}*")
+    shards = {row["digest"] for row in shards_at(north, "last")} - {index.name}
+    north.stop()
+    index.unlink()
+    north.start().wait_ready()
+
+    def shown() -> dict:
+        return north.get("/1/datasets/last/copies")["copies"][0]
+
+    wait_for(lambda: shown()["state"] == "failing", 30, "the index is missed", [north])
+    assert shards.isdisjoint(north.json("blobs", "collect")["removed"])
+    later = north.admin.post_bytes("/1/blobs", b"no shard", 30)["digest"]
+    assert [row["digest"] for row in north.get("/1/blobs")["blobs"] if row["standing"] == "unnamed"] == [later]
+    assert "lacks the dataset's index" in shown()["reason"]
+    assert "complete copies are at north" in north.cli(*push_again).stdout
+    north.cli("dataset", "remove", "last", *admin_key(sites))
+    wait_for(lambda: not shards_at(north, "last"), 30, "nothing names them")
+    assert shards <= {*north.json("blobs", "collect")["removed"]}
 
 
 def test_a_publisher_pushes_her_own_names_from_a_laptop(sites, tmp_path):
@@ -238,3 +267,32 @@ def test_a_job_keeps_its_version_and_outlasts_the_site_of_the_push(sites, tokens
     wait_for(lambda: "has 1 of its 2 holders; off or gone: hub" in north.cli("doctor", ok=False).stdout, 60, "doctor")
     shown = north.json("dataset", "keep", "corpus", "--copies", "2", *admin_key(sites))
     assert [(copy["site"], copy["state"]) for copy in shown["copies"]] == [("north", "complete"), ("west", "complete")]
+
+
+def test_without_holders_a_job_uses_caches_or_says_what_it_waits_for(sites, tokens, tmp_path):
+    north, west, far, key = sites["north"], sites["west"], sites["far"], admin_key(sites)
+
+    def submit(dataset: str, **keys) -> str:
+        file = job_file(north, dataset=f"shared:{dataset}", residency=["DE"], **keys)
+        return north.json("job", "submit", file, *key)["id"]
+
+    west.stop()
+    for shift, name in enumerate(("cached", "lost"), 1):
+        for file in tokens.glob("*.bin"):  # in another order, so that no site has one of the shards
+            np.roll(np.fromfile(file, np.uint16), shift * SEQUENCE).tofile(tmp_path / file.name)
+        push(far, tmp_path, "--name", name, "--sites", "far", "--residency", "any", *key)
+    wait_for(lambda: len(north.json("dataset", "list")["datasets"]) == 3, 30, "north hears of them")
+    jobs = submit("cached", epochs=1, round_steps=20, sites_min=1), submit("lost", rounds=1, sites_min=1)
+    wait_for(lambda: all(has_finished(north.listed_job(job)) for job in jobs), 90, "north fills its cache", [north])
+    far.stop()
+    west.start().wait_ready()
+    assert not shards_at(west, "cached")
+
+    going, waiting = submit("cached", rounds=2, sites_min=2), submit("lost", epochs=1, sites_min=2)
+    wait_for(lambda: has_finished(north.listed_job(going)), 90, "west trains on north's shards", [north, west])
+    assert shards_at(west, "cached")
+    reason = "a file of the shared dataset cannot be fetched"
+    wait_for(lambda: reason in north.cli("job", "show", waiting).stdout, 90, "the job says why", [north, west])
+    shown = north.cli("job", "show", waiting).stdout
+    assert "start a site that atoll dataset show lists" in shown
+    assert "WARNING: far: no holder of dataset lost" in shown

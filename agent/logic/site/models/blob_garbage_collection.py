@@ -1,7 +1,7 @@
 """Decides with ``agent.logic.distribution.retention`` which blobs this site keeps, and removes the others."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, partial
 from typing import assert_never
 
@@ -56,6 +56,8 @@ class BlobRetention:
         self._withdrawn_label: tuple[str, ...] | None = None
         self._removed: list[Digest] = []
         self._released: set[Digest] = set()
+        self.possible_shards: Mapping[str, frozenset[Digest]] = {}
+        """See ``ShardsClaimed``."""
 
     # --- events ----------------------------------------------------------------------------------
     def make_room(self, now: float) -> None:
@@ -109,7 +111,7 @@ class BlobRetention:
             Malformed: a job was decided by a newer version that this one cannot read, so any blob
                 may be needed.
         """
-        found = self.references_of_models_and_jobs()
+        found = self._add_possible_shards(self.references_of_models_and_jobs())
         for digest, claim in (self._site_blobs.dataset_claims or {}).items():
             text = f"dataset {claim.owner}{', being pushed' if claim.residency is None else ''}"
             found.setdefault(digest, []).append((text, BlobUse.WANTED))
@@ -136,6 +138,13 @@ class BlobRetention:
                     found[digest].append((text, use))
         for digest, text, use in (*self._list_spares(), *self._list_job_files()):
             found[digest].append((text, use))
+        return found
+
+    def _add_possible_shards(self, found: References) -> References:
+        """Without its index, any blob that nothing else explains may be the last copy of a dataset's shard."""
+        for title, digests in self.possible_shards.items():
+            for digest in digests.difference(found, self._site_blobs.dataset_claims or ()):
+                found[digest] = [(f"possibly dataset {title}, whose index is missing", BlobUse.WANTED)]
         return found
 
     def _describe_unserved(self, version: ModelVersion) -> tuple[str, BlobUse]:
@@ -225,7 +234,7 @@ class BlobRetention:
         if self._site_blobs.dataset_claims is None and self._catalog.of_kind(SharedDataset):
             return None
         try:
-            return self.references_of_models_and_jobs()
+            return self._add_possible_shards(self.references_of_models_and_jobs())
         except Malformed:
             return None
 

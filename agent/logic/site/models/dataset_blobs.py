@@ -34,7 +34,7 @@ class DatasetBlobs:
         except Malformed:
             foreign = site_blobs.labels.keys() - before.keys()
         self._retention.shards_released((site_blobs.dataset_claims or {}).keys() - event.claims.keys())
-        site_blobs.dataset_claims = event.claims
+        site_blobs.dataset_claims, self._retention.possible_shards = event.claims, event.possible_shards
         self._labels = {
             digest: claim.residency
             for digest, claim in event.claims.items()
