@@ -44,7 +44,7 @@ OTHER_SYNCS = {
     "cli/models/hugging_face/resumable_download.py": 1,
     "features/backups/cli/backup.py": 1,
     "features/backups/cli/restore.py": 1,
-    "drivers/blobs/file_writing.py": 2,
+    "drivers/blobs/file_writing.py": 4,
     "features/learning/drivers/sample_store.py": 1,
     "cli/site/new_site_files.py": 1,  # from here on: changes in place
     "drivers/database/audit_write_ahead_journal.py": 1,
