@@ -277,7 +277,7 @@ class Client:
                 _import_fitted_models().save_rows(Path(scratch), options)
             return str(commands.run("model push", [model], options, scratch=scratch)["model"])
 
-    def push_dataset(self, path: File, name: str | None = None, **options: object) -> dict[str, Any]:
+    def push_dataset(self, path: File, name: str | None = None, **options: Any) -> dict[str, Any]:
         """Publish a folder or file as ``atoll dataset push`` does, and return what ``atoll dataset show`` would.
 
         Raises:

@@ -107,6 +107,7 @@ OWN_CODE = "examples/breast_cancer/job.toml"
 """The job whose code the pages approve."""
 MAY_REFUSE = {
     "job recover": "a committee that has its majority is not replaced by force",
+    "job extend": "the job of the earlier pages has ended",
     "stream counts": "an earlier page may have stopped a site",
     "restore": "a site that runs is not replaced",
 }

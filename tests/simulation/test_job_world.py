@@ -383,10 +383,10 @@ def test_control_variates_are_those_of_the_round_that_a_site_starts_from() -> No
 def test_control_variates_of_another_round_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     original, first = Participant._prepare, dict[SiteId, Digest]()
 
-    def prepare(self: Participant, round_: int, base: Digest, carried: Digest | None) -> None:
+    def prepare(self: Participant, value, base: Digest, carried: Digest | None, now: float) -> None:
         if carried is not None:
             carried = first.setdefault(self._me, carried)
-        original(self, round_, base, carried)
+        original(self, value, base, carried, now)
 
     monkeypatch.setattr(Participant, "_prepare", prepare)
     assert first_violations(CORRECTED, saying="by another round's")
@@ -474,8 +474,11 @@ def test_a_calm_job_of_regions_counts_each_once_a_round_and_leaves_nothing_behin
         report = simulate(seed, calm)
         assert report.violations == []
         assert report.evidence.leftovers == []
-        last = max(contents(report.evidence).values(), key=lambda content: content.round)
-        assert {entry.region for entry in last.entries} == {"", "region-0", "region-1", "region-2"}
+        committed = sorted(contents(report.evidence).values(), key=lambda content: content.round)
+        rounds = [[entry.region for entry in content.entries] for content in committed]
+        # Training times are random, so even without faults a region misses about one round in fifty.
+        assert {"", "region-0", "region-1", "region-2"} in map(set, rounds[-2:])
+        assert all(regions.count(region) == 1 for regions in rounds for region in regions if region)
 
 
 def test_regions_that_were_cut_off_go_on_alone_and_are_counted_late_and_once() -> None:

@@ -102,7 +102,7 @@ class TrainingCheck:
         total = 0
         for tensor in chain((parameter for _, parameter in _trained(model)), buffers):
             if is_sharded(tensor):
-                total += _sum_bits_of(tensor.detach().to_local())  # type: ignore[attr-defined]
+                total += _sum_bits_of(tensor.detach().to_local())
             elif self._rank.number == 0 and tensor.layout == torch.strided:
                 total += _sum_bits_of(tensor.detach())
         return int(sum_over_ranks([total % _CHECKSUM_MODULUS], self._rank)[0]) % _CHECKSUM_MODULUS

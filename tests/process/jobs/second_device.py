@@ -4,6 +4,7 @@ All tensors stay in memory. Those on "cuda" have a mark, pass it on, and mix nei
 """
 
 import sys
+from types import SimpleNamespace
 
 import torch
 from torch.overrides import TorchFunctionMode
@@ -115,4 +116,6 @@ if "to" not in vars(torch.Tensor):  # a trainer may import the job's code anew
     torch.Tensor.to, torch.Tensor.numpy, torch.Tensor.device = to, numpy, property(device)
     torch.onnx.export = export
     torch.Tensor.cpu = lambda tensor: to(tensor, "cpu")
+    torch.cuda.current_device = lambda: GPU.index
+    torch.cuda.get_device_properties = lambda _device: SimpleNamespace(total_memory=24 << 30)
     torch.cuda.is_available = lambda: caller().startswith(("agent.", "own_code"))  # libraries would call the driver

@@ -277,7 +277,7 @@ async def test_an_export_that_is_released_while_it_starts_reads_nothing(
         return trainer
 
     monkeypatch.setattr(trainers, "_start", start)
-    with pytest.raises(AttemptFailed, match="released while"):
+    with pytest.raises(AttemptFailed, match="has stopped the job's trainer"):
         await trainers.export(JOB, tmp_path / "parameters")
     trainer.prepare.assert_not_called()
     trainer.workers[0].end.assert_awaited()

@@ -45,7 +45,8 @@ def test_no_weights_are_fetched_that_cannot_be_converted_here(tmp_path, monkeypa
         (SizeCheck(precision="float16"), {"a.safetensors": 140, "b.safetensors": 140}, LLAMA, False),
         (AS_IS, {"model.safetensors": 137}, CLASSIFIER, True),
         (AS_IS, {"model.safetensors": 138}, CLASSIFIER, False),
-        (SizeCheck(is_base=True), {"a.safetensors": 5, "b.safetensors": 4}, LLAMA, False),
+        (SizeCheck(is_base=True), {"a.safetensors": 70, "b.safetensors": 70}, LLAMA, True),
+        (SizeCheck(is_base=True), {"a.safetensors": 140, "b.safetensors": 140}, LLAMA, False),
     ],
 )
 def test_only_files_that_could_be_published_pass(tmp_path, monkeypatch, use, gigabytes, config, fits):
