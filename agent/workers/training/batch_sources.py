@@ -17,6 +17,8 @@ from agent.workers.training.data_positions import DataPositions, Position
 from agent.workers.training.shared_samples import SharedSamples
 
 _END = object()
+PROCESS_ROWS_MIN = 2
+"""BatchNorm cannot train on a single row."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +41,17 @@ class Division:
     size: int
     rank: Rank
     part_rows_min: int = 1
+
+    def next_rows(self, remaining: int) -> int:
+        """Return the rows of the next batch. It takes a rest along that would leave a process with a single row."""
+        rest = remaining - self.size
+        return remaining if rest < min(self.size, PROCESS_ROWS_MIN * self.rank.processes) else self.size
+
+    def count_batches(self, rows: int) -> int:
+        """Return the number of batches that ``next_rows`` makes of so many rows."""
+        whole, rest = divmod(rows, self.size)
+        is_rest_joined = whole > 0 and self.next_rows(self.size + rest) > self.size
+        return whole + (rest > 0 and not is_rest_joined)
 
     def part_of(self, rows: int) -> tuple[int, int]:
         """Return which of how many parts of a batch is this process's."""
@@ -73,7 +86,7 @@ class SharedSource:
     def __init__(self, samples: SharedSamples, load: Callable[[ColumnTable], Any], division: Division) -> None:
         """``load`` converts each batch."""
         self._samples, self._load, self._division = samples, load, division
-        self.steps = -(-samples.total // division.size)
+        self.steps = division.count_batches(samples.total)
 
     @property
     def share_used(self) -> float:
@@ -82,7 +95,7 @@ class SharedSource:
 
     def take(self) -> Batch | None:
         """See ``BatchSource``."""
-        rows, epoch = min(self._division.size, self._samples.remaining), self._samples.epoch
+        rows, epoch = self._division.next_rows(self._samples.remaining), self._samples.epoch
         table = self._samples.take(rows, *self._division.part_of(rows)) if rows else None
         if table is None:
             return None
@@ -90,7 +103,7 @@ class SharedSource:
 
 
 class RowSource:
-    """Private samples, in a new random order for each pass. The last batch of a pass may be short."""
+    """Private samples, in a new random order for each pass. The last batch of a pass may have another size."""
 
     is_same_at_all_ranks = True
 
@@ -102,7 +115,7 @@ class RowSource:
         self._position = positions.find(f"{count} rows")
         self._order: tuple[int, Tensor] | None = None
         """A pass, and the order of its rows."""
-        self.steps = epochs * -(-count // division.size)
+        self.steps = epochs * division.count_batches(count)
 
     def take(self) -> Batch | None:
         """See ``BatchSource``."""
@@ -112,7 +125,8 @@ class RowSource:
         if self._order is None or self._order[0] != epoch:
             generator = torch.Generator().manual_seed(self._positions.seed_for(epoch))
             self._order = epoch, torch.randperm(self._count, generator=generator, device="cpu")
-        rows = self._order[1][position.offset : position.offset + self._division.size]
+        size = self._division.next_rows(self._count - position.offset)
+        rows = self._order[1][position.offset : position.offset + size]
         position.offset += len(rows)
         if position.offset >= self._count:
             position.epoch, position.offset = epoch + 1, 0

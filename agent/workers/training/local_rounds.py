@@ -18,7 +18,7 @@ from agent.wire.catalog_documents import Job
 from agent.wire.training_work import Span, Work
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training import checkpoints
-from agent.workers.training.batch_sources import Iteration
+from agent.workers.training.batch_sources import Division, Iteration
 from agent.workers.training.data_parallel import Processes
 from agent.workers.training.data_positions import DataPositions
 from agent.workers.training.default_loop import train_in_steps, train_locally
@@ -209,7 +209,8 @@ class LocalRounds:
     def _train_on_all_samples(self, attempt: Attempt, samples: SharedSamples, checkpoint: Path) -> Outcome:
         """Code without ``run`` cannot be stopped, so all the samples that it gets count as used."""
         began_at = time.monotonic()
-        table = samples.take(attempt.request.quota or samples.total)
+        division = Division(attempt.request.quota or samples.total, self._rank)
+        table = samples.take(division.next_rows(samples.total))
         if table is None:
             raise AttemptFailed(NO_BATCH, summary=NO_BATCH)
         self._call_train(attempt, self._load(table), checkpoint)

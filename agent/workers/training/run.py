@@ -55,7 +55,7 @@ class Run:
 
     @property
     def epoch(self) -> int:
-        """The pass over the data that the current batch is from, counted from 0."""
+        """The pass over the data that the current batch's first row is from, counted from 0."""
         return self._current().epoch
 
     def keep(self, name: str, make: Callable[[], KeptT], *, step: int | None = None) -> KeptT:

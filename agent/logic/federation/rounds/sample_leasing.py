@@ -209,6 +209,7 @@ class SampleLeasing:
         ledger, sizes = dataset.ledger, dataset.sizes
         present = len(self._known & self._cohort.entries.keys())
         awaited = max(0, self._job.sites_min - present)
+        sites = sorted(sites, key=self._missed.__contains__)
         wanted = sizes.shares(sizes.wanted(sites, present + awaited), ledger.available, awaited)
         mean = sum(map(sizes.used, wanted.values())) / len(wanted)
         self._passes_planned = mean * (present + awaited) / dataset.order.samples

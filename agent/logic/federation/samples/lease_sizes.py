@@ -48,11 +48,18 @@ class LeaseSizes:
         return {site: self._whole_batches(min(count, most)) for site, count in samples.items()}
 
     def shares(self, wanted: dict[SiteId, int], available: int, awaited: int) -> dict[SiteId, int]:
-        """Shrink ``wanted`` in proportion to the job's last samples, leaving some for ``awaited`` further sites."""
+        """Shrink ``wanted`` in proportion to the job's last samples, leaving some for ``awaited`` further sites.
+
+        Sites at the end of ``wanted`` may get none. Less than a batch is never left for another site or round, where it
+        could be a single row, but goes with the lease before it.
+        """
         total = sum(wanted.values()) * (len(wanted) + awaited) // len(wanted)
-        if total <= available:
-            return wanted
-        return {site: self._whole_batches(-(-count * available // total)) for site, count in wanted.items()}
+        shares, left = {}, available
+        for site, count in wanted.items():
+            share = count if total <= available else self._whole_batches(-(-count * available // total))
+            shares[site] = left if left - share < self._job.batch else share
+            left -= shares[site]
+        return shares
 
     def used(self, leased: int) -> int:
         """Return how many samples of such a lease a site is expected to use."""

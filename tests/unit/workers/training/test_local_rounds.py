@@ -3,8 +3,9 @@
 import pytest
 
 from agent.logic.training.code_report_filter import NO_BATCH
-from agent.logic.training.trainer_messages import AttemptFailed, LoadRequest, LocalData, PrepareRequest
+from agent.logic.training.trainer_messages import AttemptFailed, LoadRequest, LocalData, PrepareRequest, Rank
 from agent.wire.training_work import Span, first_samples
+from agent.workers.training.batch_sources import Division
 from agent.workers.training.trainer import Trainer
 from tests.shard_files import numbered
 from tests.unit.workers.training.rounds_bench import Site, restored_torch  # noqa: F401
@@ -36,13 +37,13 @@ class SharedSite(Site):
     ("code", "keys", "quota", "used"),
     [
         (LOOP.format("pass"), {}, 0, 17),
-        (LOOP.format("pass"), {"round_steps": 2}, 0, 16),
+        (LOOP.format("pass"), {"round_steps": 2, "batch": 7}, 0, 14),
         (LOOP.format("break"), {}, 0, 8),
         ("", {"round_steps": 1}, 0, 8),
         (NORMALISED, {}, 0, 17),
         ("def train(model, data): pass", {}, 11, 11),
     ],
-    ids=["samples end", "steps end", "break", "default loop", "BatchNorm with a last batch of one", "without run"],
+    ids=["samples end", "steps end", "break", "default loop", "BatchNorm", "without run"],
 )
 def test_exactly_the_samples_that_the_code_has_got_are_used(tmp_path, code, keys, quota, used):
     site = SharedSite(tmp_path, code, **keys)
@@ -52,13 +53,13 @@ def test_exactly_the_samples_that_the_code_has_got_are_used(tmp_path, code, keys
 
 
 def test_an_interrupted_round_begins_again_from_its_parameters_and_its_first_sample(tmp_path):
-    step = "model[2].bias.data += 1\n        assert run.step < 2 or len(seen) > 17"
+    step = "model[2].bias.data += 1\n        assert run.step < 1 or len(seen) > 17"
     site = SharedSite(tmp_path, LOOP.format(step))
     with pytest.raises(AttemptFailed):
         site.train(1, spans=SPANS)
     assert site.train(1, spans=SPANS).spans == SPANS
     assert site.seen[17:] == site.seen[:17]
-    assert site.parameters(1)["2.bias"].item() == pytest.approx(site.parameters(0)["2.bias"].item() + 3)
+    assert site.parameters(1)["2.bias"].item() == pytest.approx(site.parameters(0)["2.bias"].item() + 2)
 
 
 def test_a_checkpoint_of_other_samples_is_not_resumed(tmp_path):
@@ -74,3 +75,20 @@ def test_a_loop_over_other_data_is_no_round_of_the_shared_dataset(tmp_path):
     site = SharedSite(tmp_path, "def train(model, data, run):\n    [*run.batches(torch.zeros(9))]")
     with pytest.raises(AttemptFailed, match=NO_BATCH[:24]):
         site.train(1, spans=SPANS)
+
+
+def test_a_lone_last_sample_joins_the_last_step_of_the_round(tmp_path):
+    loop = "def train(model, data, run):\n    for inputs, _ in run.batches(data):\n        model(inputs)"
+    reply = SharedSite(tmp_path / "run", NORMALISED + loop, round_steps=2).train(1, spans=SPANS)
+    assert (reply.spans, reply.work.steps) == (SPANS, 2)
+    assert SharedSite(tmp_path / "quota", "def train(model, data): pass").train(1, spans=SPANS, quota=16).spans == SPANS
+
+
+@pytest.mark.parametrize(
+    ("rows", "size", "processes", "batches"),
+    [(33, 16, 1, [16, 17]), (34, 16, 1, [16, 16, 2]), (35, 16, 2, [16, 19]), (2, 1, 1, [1, 1]), (1, 16, 1, [1])],
+)
+def test_no_process_gets_a_single_row_unless_the_job_asks_for_it(rows, size, processes, batches):
+    division = Division(size, Rank(0, processes))
+    assert [division.next_rows(rows - sum(batches[:done])) for done in range(len(batches))] == batches
+    assert division.count_batches(rows) == len(batches)

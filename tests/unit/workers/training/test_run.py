@@ -337,3 +337,10 @@ def train(model, data, run):
     monkeypatch.setattr("time.monotonic", lambda: 1e9 + len(site.seen))
     work = site.train(1).work
     assert (work.steps, work.seconds) == (10, 10.0)
+
+
+def test_a_lone_last_row_of_a_pass_joins_the_batch_before_it(tmp_path):
+    code = "def train(model, data, run):\n    seen.extend(len(inputs) for inputs, _ in run.batches(data))"
+    site = Site(tmp_path, code, batch=13, epochs=2)
+    assert site.train(1).work.steps == 6
+    assert site.seen == [13, 13, 14] * 2

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from agent.logic.federation.samples.lease_sizes import LeaseSizes
 from agent.logic.federation.samples.position_set import PositionSet
 from agent.logic.federation.samples.sample_ledger import SampleLedger
 from agent.logic.federation.samples.sample_order import SampleOrder
@@ -135,3 +136,22 @@ def test_the_ledger_stays_small_with_a_thousand_sites_and_a_hundred_thousand_sha
         used = (first_samples(ledger.leased(site, round_), rng.randint(15_000, 25_000)) for site in sites)
         bounds = ledger.count(span for spans in used for span in spans)
         assert len(bounds) <= 4 * len(sites)
+
+
+@pytest.mark.parametrize("sites", [1, 2, 3, 7])
+def test_no_site_and_no_round_is_left_with_less_than_a_batch(sites):
+    for samples in range(16, 420, 7):
+        ledger, spec = opened([samples - 9, 9], passes=1), job(round_steps=5, batch=16)
+        sizes, ids = (
+            LeaseSizes(spec, SampleOrder(spec, [samples - 9, 9])),
+            [site_id(str(number)) for number in range(sites)],
+        )
+        counts = []
+        while ledger.available:
+            ledger.lease(1, sizes.shares(sizes.wanted(ids, sites), ledger.available, 0))
+            leases = [ledger.leased(site, 1) for site in ledger.holders]
+            counts += map(count_samples, leases)
+            ledger.reserve(sizes.wanted(ids, sites))
+            ledger.open(ledger.count(span for spans in leases for span in spans), 1)
+        assert sum(counts) == samples
+        assert min(counts) >= 16
