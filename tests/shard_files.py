@@ -19,7 +19,9 @@ def write_shards(folder: Path, trained, held, **kinds) -> DatasetIndex:
         content = zstandard.compress("".join(f"{json.dumps(record)}\n" for record in records).encode())
         (folder / shard_file(len(shards))).write_bytes(content)
         shards.append(Shard(hashlib.sha256(content).digest(), len(content), len(records), role))
-    index = DatasetIndex("jsonl", tuple(shards), tuple(DatasetColumn(*column) for column in kinds.items()))
+    gaps = {name for records in (*trained, *held) for record in records for name in record if record[name] is None}
+    columns = (DatasetColumn(name, kind, kind == "number" and name in gaps) for name, kind in kinds.items())
+    index = DatasetIndex("jsonl", tuple(shards), tuple(columns))
     (folder / INDEX_FILE).write_bytes(encode_index(index))
     return index
 

@@ -8,7 +8,7 @@ from typing import Annotated, Final, Literal
 
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import ID_BYTES, Digest
-from agent.wire.messagepack_codec import AtMost, Length, Range, pack, unpack
+from agent.wire.messagepack_codec import AtMost, Length, Range, omitted, pack, unpack
 
 SHARDS_MAX: Final = 65_536
 """Every site of a job keeps the index in memory."""
@@ -48,6 +48,8 @@ class DatasetColumn(Struct):
 
     name: Annotated[str, AtMost(COLUMN_NAME_CHARS_MAX)]
     kind: ColumnKind
+    has_gaps: bool = omitted(False)
+    """It is a column of numbers, and some rows have none."""
 
 
 class DatasetIndex(Struct):

@@ -48,6 +48,10 @@ BELOW_MINIMUM: Final = (
 )
 NO_LOSS: Final = "the round's parameters give no finite loss on the hold-out"
 MISSING_VALUES: Final = "the data that load returns have missing values (NaN)"
+MISSING_IN_COLUMN: Final = (
+    "the shared dataset has missing or infinite numbers, which load passes on: replace them there, e.g. with"
+    " nan_to_num(0, 0, 0), or leave out their rows"
+)
 NOT_PAIRS: Final = "the default training takes (inputs, targets): two tensors of one length, or a Dataset of such pairs"
 OWN_LOOP: Final = "SCAFFOLD corrects the steps of the default training, and the code has its own"
 NEEDS_RUN: Final = (
@@ -180,6 +184,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
         BELOW_MINIMUM,
         NO_LOSS,
         MISSING_VALUES,
+        MISSING_IN_COLUMN,
         NOT_PAIRS,
         OWN_LOOP,
         NEEDS_RUN,
@@ -253,7 +258,15 @@ def summary_for_others(error: AttemptFailed, bundle: CodeBundle, words: Words) -
     """Return what other sites may know about an error of the job's own code: its type and line."""
     if error.fault is None:
         return error.summary if error.summary in SUMMARIES else "the job's code failed"
+    if error.summary == MISSING_IN_COLUMN:
+        is_named = error.fault.name in words.casefold()
+        return describe_missing_values(error.fault.name) if is_named else MISSING_IN_COLUMN
     return _describe_fault(error.fault, bundle, words)
+
+
+def describe_missing_values(column: str) -> str:
+    """Return ``MISSING_IN_COLUMN`` with the name of the column."""
+    return f"column {column!r} of {MISSING_IN_COLUMN}"
 
 
 def _describe_fault(fault: CodeFault, bundle: CodeBundle, words: Words) -> str:

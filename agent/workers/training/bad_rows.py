@@ -27,16 +27,7 @@ def require_good_rows(code: JobCode, model: nn.Module, table: ColumnTable, batch
     def fault(rows: range) -> str:
         part = table.take(rows)
         part.is_training = table.is_training
-        try:
-            with code.reported(is_logged=False), torch.no_grad():
-                load = code.function("load")
-                data = load(part) if load else part
-                if _has_finite_loss(code, model.eval(), data, batch, table.count):
-                    return ""
-        except AttemptFailed as error:
-            if error.why:
-                return f"{error.what}: {error.why}"
-        return NOT_FINITE
+        return find_fault(code, model, part, batch, table.count)
 
     rows = range(table.count)
     if not fault(rows):
@@ -45,6 +36,20 @@ def require_good_rows(code: JobCode, model: nn.Module, table: ColumnTable, batch
     if row or len(rows) == 1 or not fault(rows[1:][-2:]):
         mend = "correct its label or its cells, or delete it"
         raise AttemptFailed(f"cannot use {table.place(row)}", why=fault(rows[: row + 1]), mend=mend, summary=BAD_ROW)
+
+
+def find_fault(code: JobCode, model: nn.Module, part: ColumnTable, batch: int, table_rows: int) -> str:
+    """Say why the code cannot use this part of a table of ``table_rows``; empty if it can."""
+    try:
+        with code.reported(is_logged=False), torch.no_grad():
+            load = code.function("load")
+            data = load(part) if load else part
+            if _has_finite_loss(code, model.eval(), data, batch, table_rows):
+                return ""
+    except AttemptFailed as error:
+        if error.why:
+            return f"{error.what}: {error.why}"
+    return NOT_FINITE
 
 
 def _has_finite_loss(code: JobCode, model: nn.Module, data: object, batch: int, table_rows: int) -> bool:

@@ -65,7 +65,7 @@ def count_batch(batch: object) -> int:
     """Return the samples in a batch that the job's code has made: the length of its first tensor, or else its own."""
     if isinstance(batch, ColumnTable):
         return batch.count
-    first = next(_tensors_in(batch), None)
+    first = next(tensors_in(batch), None)
     if first is not None:
         return len(first)
     return len(batch) if isinstance(batch, list) else 1
@@ -114,9 +114,10 @@ def _rebuilt(like: Any, parts: list[Any]) -> Any:
     return tuple(parts) if isinstance(like, tuple) else parts
 
 
-def _tensors_in(batch: object) -> Iterator[Any]:
+def tensors_in(batch: object) -> Iterator[Any]:
+    """Yield the tensors and arrays of a batch that have rows."""
     if isinstance(batch, Tensor | np.ndarray) and batch.ndim:
         yield batch
     elif isinstance(batch, Mapping | tuple | list):
         for part in _parts_of(batch):
-            yield from _tensors_in(part)
+            yield from tensors_in(part)

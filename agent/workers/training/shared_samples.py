@@ -9,6 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.column_kinds import column_name
 from agent.logic.training.shard_selection import validation_positions
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
@@ -93,6 +94,11 @@ class SharedData:
     def __init__(self, data: LocalData, bundle: CodeBundle) -> None:
         """``data``: must be shared."""
         self._tables, self._shuffle_key = SharedTables(Path(data.path), bundle), data.shuffle_key
+
+    @property
+    def columns_with_gaps(self) -> set[str]:
+        """The columns of numbers in which some rows have none."""
+        return {column_name(column.name) for column in self._tables.index.columns if column.has_gaps}
 
     def fixed_tables(self, job: Job) -> tuple[ColumnTable, ColumnTable]:
         """Return the job's validation samples twice, in place of a site's own samples for training and validation.

@@ -106,6 +106,7 @@ from agent.workers.training.kept_model import KeptModel
 from agent.workers.training.load_check import check_load
 from agent.workers.training.local_rounds import Attempt, LocalRounds, Outcome
 from agent.workers.training.metrics_validation import compared, differing, results
+from agent.workers.training.missing_values import check_used_samples, try_missing_values
 from agent.workers.training.model_size import measure_gpus, size_of_model
 from agent.workers.training.moved_classes import move_classes
 from agent.workers.training.naming.preprocessing import Preprocessing
@@ -392,12 +393,19 @@ class Trainer:
         reply = self._describe_model(model)
         if job.code and job.publish and not (job.publish_as or reply.kind):
             self._try_input(model)
+        self._try_missing_values(model)
         if self._unused:
             print(f"the model lacks these tensors of the base: {', '.join(self._unused)}")  # noqa: T201 - into the job's log
         if self._tables and job.code and code.builder and not takes_table(code.builder):
             # Free the columns: ``load`` has taken what the code needs.
             self._tables = (ColumnTable({}, self._tables[0].count), ColumnTable({}, self._tables[1].count))
         return reply
+
+    def _try_missing_values(self, model: nn.Module) -> None:
+        """The code's own ``train`` may mask them, which only its rounds show."""
+        code = self._loaded_code()
+        if self._shared and self._tables and not (self._prepared_job().evaluate_only or code.function("train")):
+            try_missing_values(code, model, self._tables[0], self._shared.columns_with_gaps)
 
     def _with_alarms(self, table: ColumnTable, bundle: CodeBundle) -> ColumnTable:
         """Code that orders or groups its rows may combine neighbours, among which a made-up reading has no place."""
@@ -682,6 +690,8 @@ class Trainer:
             update.write(model, outcome.steps, self._place(train.file) if self._is_first else None)
         except Malformed as error:
             self._place(train.file).unlink(missing_ok=True)
+            if self._shared is not None:
+                check_used_samples(self._loaded_code(), self._shared.samples(outcome.spans), job.batch)
             check_complete(self._loaded[0] if train.is_trial or not job.privacy.epsilon else None)
             raise AttemptFailed(
                 "training diverged", why=error.what, mend="lower learning_rate", summary=DIVERGED

@@ -96,5 +96,5 @@ class ColumnChecks:
         columns = []
         for name, kind in self.kinds.items():
             has_gaps = kind in _NUMERIC and self._filled[name] < self._rows
-            columns.append(DatasetColumn(name, "number" if has_gaps else kind or "nested"))
+            columns.append(DatasetColumn(name, "number" if has_gaps else kind or "nested", has_gaps))
         return tuple(columns)

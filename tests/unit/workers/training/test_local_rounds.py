@@ -2,12 +2,13 @@
 
 import pytest
 
-from agent.logic.training.code_report_filter import NO_BATCH
+from agent.logic.bundles.code_bundle import words
+from agent.logic.training.code_report_filter import NO_BATCH, summary_for_others
 from agent.logic.training.trainer_messages import AttemptFailed, LoadRequest, LocalData, PrepareRequest, Rank
 from agent.wire.training_work import Span, first_samples
 from agent.workers.training.batch_sources import Division
 from agent.workers.training.trainer import Trainer
-from tests.shard_files import numbered
+from tests.shard_files import numbered, write_shards
 from tests.unit.workers.training.rounds_bench import Site, restored_torch  # noqa: F401
 
 SPANS = (Span(0, 1, 5, 7), Span(0, 0, 0, 10))
@@ -92,3 +93,45 @@ def test_no_process_gets_a_single_row_unless_the_job_asks_for_it(rows, size, pro
     division = Division(size, Rank(0, processes))
     assert [division.next_rows(rows - sum(batches[:done])) for done in range(len(batches))] == batches
     assert division.count_batches(rows) == len(batches)
+
+
+class SiteWithGaps(Site):
+    """Sample 7 lacks ``a``, which ``load`` replaces, and ``b``."""
+
+    def restart(self):
+        records = [{"a": row / 20, "b": 1.0, "y": 1.0} for row in range(20)]
+        trained = [*records[:7], {"a": None, "b": None, "y": 1.0}, *records[8:]]
+        write_shards(self.folder / "shards", [trained], [records], a="number", b="number", y="number")
+        self.trainer = Trainer(self.folder)
+        self.ask(PrepareRequest(self.job, LocalData(str(self.folder / "shards"), shuffle_key="a")), "bundle")
+        self.trainer.answer(LoadRequest(), [])
+
+
+def with_gaps(folder, b='table["b"]', more="") -> Site:
+    load = f'def load(table):\n    return torch.stack([table["a"].nan_to_num(), {b}], 1), table["y"][:, None]\n'
+    return SiteWithGaps(folder, load + more, dataset="shared:gaps", round_steps=9)
+
+
+def test_the_default_loop_names_a_column_with_missing_values_before_the_first_round(tmp_path):
+    with pytest.raises(AttemptFailed, match="column 'b' of the shared dataset has missing"):
+        with_gaps(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        {"b": 'table["b"].nan_to_num()'},
+        {"more": "whole = load\ndef load(table):\n    return [part[table['b'].isfinite()] for part in whole(table)]"},
+    ],
+    ids=["replaced", "left out"],
+)
+def test_code_that_copes_with_missing_values_trains(tmp_path, code):
+    assert with_gaps(tmp_path, **code).train(1, spans=(Span(0, 0, 0, 20),)).work.amount == 20
+
+
+def test_an_own_loop_that_diverges_on_a_missing_value_is_told_its_column_and_sample(tmp_path):
+    site = with_gaps(tmp_path, more="def train(model, data):\n    model[2].bias.data += data[0].sum()")
+    with pytest.raises(AttemptFailed, match="sample 7") as raised:
+        site.train(1, spans=(Span(0, 0, 0, 20),))
+    bundle = site.trainer._bundle
+    assert summary_for_others(raised.value, bundle, words(bundle)).startswith("column 'b' of the shared dataset")
