@@ -71,6 +71,8 @@ class DataReport(Struct):
     skipped_percent: Annotated[int, Range(0, 100)] = omitted(0)
     cut_percent: Annotated[int, Range(0, 100)] = omitted(0)
     """Of the rows that the code has read since it started, those that it says it leaves out, and uses only in part."""
+    is_load_dependent: bool = omitted(False)
+    """With a shared dataset: what ``load`` makes of a row depends on the others of its batch, perhaps on purpose."""
 
 
 class DataCheck(Struct):

@@ -53,6 +53,7 @@ from agent.logic.federation.job_spec import JobSpec
 from agent.logic.federation.rounds.publication_check import explain_untrained
 from agent.logic.federation.state.job_register_transitions import blob_digest
 from agent.logic.federation.state.metric_averaging import measured
+from agent.logic.training.code_report_filter import MAYBE_FITTED_TO_BATCH
 from agent.logic.training.shard_selection import shared_data_of, validation_positions
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
@@ -317,6 +318,8 @@ async def _warnings(trial: JobDryRun) -> list[str]:
                 _show_printed(trial, site)
     if verdict == "unknown":
         print(f"atoll: {LOAD_UNCHECKED}", file=sys.stderr)
+    if report is not None and report.is_load_dependent:
+        return [MAYBE_FITTED_TO_BATCH, *found]
     function = {"dependent": "load", "in evaluate": "evaluate"}.get(verdict)
     return [f"{function} {ACROSS_ROWS}", *found] if function else found
 

@@ -161,7 +161,7 @@ class JobDryRun:
 
     async def check_load(self) -> str:
         """Whether ``load`` computes across rows, as ``LoadCheckReply`` tells it."""
-        if self._code is None:
+        if self._code is None or (self._job.is_causal_lm and self.index is not None):
             return "independent"
         job, whole = replace(self._jobs[0], id=JobId("load-check")), replace(self._data[0], parts=1)
         try:

@@ -61,7 +61,14 @@ from agent.foundation.valid_name_patterns import JOB_ID
 from agent.logic.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows, Reaction
 from agent.logic.bundles.code_bundle import Classes
 from agent.logic.training import built_in_metrics
-from agent.logic.training.code_report_filter import ACROSS_ROWS, BAD_ROW, COLUMN_UNCLEAR, NO_EXAMPLE_HERE, START_DIFFERS
+from agent.logic.training.code_report_filter import (
+    ACROSS_ROWS,
+    BAD_ROW,
+    COLUMN_UNCLEAR,
+    FITTED_TO_BATCH,
+    NO_EXAMPLE_HERE,
+    START_DIFFERS,
+)
 from agent.logic.training.egress_policy import EgressPolicy, withhold
 from agent.logic.training.export_verdict import Verdict, verdict_of
 from agent.logic.training.round_assignment import NO_ASSIGNMENT, RoundAssignment, checked_work
@@ -410,13 +417,28 @@ class Trainers:
         return TrainingResult(update, WEIGHT, ())
 
     async def _require_independent_rows(self, job: Job, trainer: JobTrainer) -> None:
-        """Refuse code that computes across made-up rows: DP-SGD gives it single rows, so it would learn nonsense."""
-        if trainer.has_independent_rows or not (job.privacy.is_dp_sgd and trainer.code and trainer.data):
+        """Refuse code that computes across rows if ``load`` gets only a few at a time, so that it would learn nonsense.
+
+        DP-SGD gives it single rows, and a shared dataset batches. The recipe ``causal-lm`` is known to read each alone.
+        """
+        if trainer.load_verdict or not (trainer.code and trainer.data):
             return
-        found = await self.check_load(job, trainer.data, trainer.code.files, is_made_up=True)
-        if found.verdict not in ("independent", "unknown"):
-            raise AttemptFailed(ACROSS_ROWS, summary=ACROSS_ROWS, cause="code")
-        trainer.has_independent_rows = True
+        if job.privacy.is_dp_sgd:
+            found = await self.check_load(job, trainer.data, trainer.code.files, is_made_up=True)
+            if found.verdict not in ("independent", "unknown"):
+                raise AttemptFailed(ACROSS_ROWS, summary=ACROSS_ROWS, cause="code")
+        elif trainer.data.is_shared and not (job.evaluate_only or job.is_causal_lm):
+            try:
+                found = await self.check_load(job, trainer.data, trainer.code.files)
+            except Interrupted:
+                raise
+            except AttemptFailed:  # the code has loaded in the job's trainer, so only the check has met a limit
+                found = LoadCheckReply("unknown")
+            if found.verdict == "proven":
+                raise AttemptFailed(FITTED_TO_BATCH, summary=FITTED_TO_BATCH, cause="code")
+        else:
+            return
+        trainer.load_verdict = found.verdict
 
     async def evaluate(
         self, job: Job, data: LocalData, parameters: Path, code: JobFiles | None = None

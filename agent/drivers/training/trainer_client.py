@@ -168,8 +168,8 @@ class JobTrainer:
         self.loaded = LoadReply()
         self.limits = CodeLimits() if code is None else code.limits
         """Those of own code, which grow with its model once that is built."""
-        self.has_independent_rows = False
-        """It is known that ``load`` converts each row by itself."""
+        self.load_verdict = ""
+        """The ``LoadCheckReply.verdict`` with which the job may train; empty: ``load`` was not checked."""
         self._columns: Sequence[ColumnInfo] = ()
         self._image_size: tuple[int, ...] = ()
         self._job: Job | None = None
@@ -269,7 +269,7 @@ class JobTrainer:
             use = await self.ask(UseRequest(has_gpu), expect=UseReply, timeout_s=PREPARE_S_MAX)
         words = None if self.code is None else self.code.words
         report = await asyncio.to_thread(data_report, self._columns, use, words, policy)
-        return replace(report, rows=self._rows_change)
+        return replace(report, rows=self._rows_change, is_load_dependent=self.load_verdict == "dependent")
 
     async def outline(self, policy: EgressPolicy) -> DataOutline:
         """Return what a process without rows may know about those of this one, which has loaded the job's own code.

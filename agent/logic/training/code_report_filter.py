@@ -147,6 +147,17 @@ ACROSS_ROWS: Final = (
     "with epsilon, load and evaluate must convert each row by itself, and this code computes across rows: use "
     "constants instead of statistics, and class_weights instead of resampling"
 )
+_INSTEAD_OF_FITTING: Final = (
+    "use constants or nn.BatchNorm1d instead of a scaler, classes in the job file for labels, and a fixed tokenizer"
+)
+FITTED_TO_BATCH: Final = (
+    "with a shared dataset, load gets one batch at a time, and this one makes a row's values depend on the other rows:"
+    f" {_INSTEAD_OF_FITTING}; what is meant for each batch belongs in train"
+)
+MAYBE_FITTED_TO_BATCH: Final = (
+    "load gets one batch at a time, and what it makes of a row depends on the other rows. That is harmless if it only"
+    f" packs, pads or mixes them; otherwise {_INSTEAD_OF_FITTING}"
+)
 ROWS_TOGETHER: Final = (
     'with epsilon, time_column needs unit = "site", and the job must have the same group_column as its code'
 )
@@ -185,6 +196,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
         NO_LOSS,
         MISSING_VALUES,
         MISSING_IN_COLUMN,
+        FITTED_TO_BATCH,
         NOT_PAIRS,
         OWN_LOOP,
         NEEDS_RUN,

@@ -463,7 +463,8 @@ class InputOrderReply(Struct):
 class LoadCheckReply(Struct):
     """Whether the result of ``load`` for a row, or else the model's input in ``evaluate``, depends on other rows."""
 
-    verdict: Literal["independent", "dependent", "in evaluate", "unknown"]
+    verdict: Literal["independent", "dependent", "proven", "in evaluate", "unknown"]
+    """Only a job that trains on a shared dataset gets ``proven``: dependent, and not by packing, padding or chance."""
 
 
 class Written(Struct):

@@ -30,6 +30,8 @@ class Fingerprints:
     def __init__(self) -> None:
         self._paddings: dict[int, tuple[int, bool] | None] = {}
         """By part, as in the first result; see ``_padding``."""
+        self.widths: list[int] = []
+        """The numbers in the longest row of each part of the latest result."""
 
     def of(self, result: object) -> list[Prints]:
         """Return the fingerprints of each part, such as inputs and targets.
@@ -43,10 +45,12 @@ class Fingerprints:
         if not (rows := max(map(len, parts), default=0)):
             raise Incomparable
         parts = [part for part in parts if len(part) == rows]
+        self.widths = []
         return [self._part(at, part) for at, part in enumerate(parts)]
 
     def _part(self, at: int, part: Sequence[Any] | NDArray[Any]) -> Prints:
         rows = [_numbers(row) for row in part]
+        self.widths.append(max(map(len, rows)))
         if at not in self._paddings:
             self._paddings[at] = _padding(rows)
         if (padding := self._paddings[at]) is not None:

@@ -45,19 +45,23 @@ NEW_LETTERS, WORD_CHARS = "!0a~", 3
 """New texts repeat one of these, which sort before and after most others. Vocabularies often skip shorter words."""
 
 
-def check_rows(table: ColumnTable, load: Callable[[ColumnTable, int], object], *, has_generator: bool) -> Verdict:
+def check_rows(
+    table: ColumnTable, load: Callable[[ColumnTable, int], object], *, has_generator: bool, needs_proof: bool = False
+) -> Verdict:
     """Tell whether what ``load`` makes of a row depends on other rows.
 
     Args:
         table: the data.
         load: runs the job's code from its start, on a table and with a seed.
         has_generator: the code may draw random numbers that do not follow the seed.
+        needs_proof: a change counts only if packing, padding, filters and random numbers cannot be its cause. So each
+            row must give one row, in its own place, of the same width as before and without random numbers.
     """
     if table.count < ROWS_MIN:
         return "unknown"
-    sample = _sample(table)
+    sample, start = _sample(table), partial(_Trial, load=load, has_generator=has_generator, needs_proof=needs_proof)
     try:
-        trial = _Trial(sample, load, has_generator=has_generator)
+        trial = start(sample)
     except Incomparable:
         return "unknown"
     if trial.is_moved_by(_repeated, list(sample)) or _has_range_or_vocabulary(trial, sample):
@@ -65,7 +69,7 @@ def check_rows(table: ColumnTable, load: Callable[[ColumnTable, int], object], *
     # Other sites have empty cells where this sample has none.
     with suppress(Incomparable):
         gapped = {name: _with_gaps(column, at) for at, (name, column) in enumerate(sample.items())}
-        if _Trial(gapped, load, has_generator=has_generator).is_moved_by(_outside, trial.numbers):
+        if start(gapped).is_moved_by(_outside, trial.numbers):
             return "dependent"
     return "independent"
 
@@ -98,12 +102,15 @@ def _has_range_or_vocabulary(trial: "_Trial", sample: Columns) -> bool:
 class _Trial:
     """The results of ``load`` for one sample."""
 
-    def __init__(self, sample: Columns, load: Callable[[ColumnTable, int], object], *, has_generator: bool) -> None:
+    def __init__(
+        self, sample: Columns, load: Callable[[ColumnTable, int], object], *, has_generator: bool, needs_proof: bool
+    ) -> None:
         """Raises ``Incomparable`` if ``load`` fails, or no part of its result can be repeated."""
         self._sample, self._load, self._fingerprints = sample, load, Fingerprints()
         self._count = len(next(iter(sample.values()), ()))
         self.read: list[str] = []
         first, again = self._parts(sample, 0), self._parts(sample, 0)
+        self._needs_proof, self._widths = needs_proof, self._fingerprints.widths
         self._steady = [
             at for at, (result, other) in enumerate(zip(first, again, strict=False)) if _are_in(result, other).all()
         ]
@@ -118,14 +125,18 @@ class _Trial:
     def is_moved_by(self, change: Change, names: Sequence[str]) -> bool | None:
         """Whether changing some rows of these columns changes others; None if ``load`` fails with the change."""
         third, rows = self._count // 3, self._rows
+        results, is_same_width = [], True
         try:
-            results = [
-                self._run({**self._sample, **{name: change(self._sample[name], part) for name in names}})
-                for part in (range(self._count - third, self._count), range(third))
-            ]
+            for part in (range(self._count - third, self._count), range(third)):
+                results.append(
+                    self._run({**self._sample, **{name: change(self._sample[name], part) for name in names}})
+                )
+                is_same_width &= self._fingerprints.widths == self._widths
         except Incomparable:
             return None
         is_same_size = all(len(result) == len(rows) for result in results)
+        if self._needs_proof and (self._is_random or not (self._keeps_order and is_same_size and is_same_width)):
+            return False
         # Rows of a few codes occur many times, so only their place tells that a code has changed.
         is_kept = partial(_are_close if self._keeps_order and is_same_size else _are_in, rows)
         is_lost = ~(is_kept(results[0]) | is_kept(results[1]))

@@ -3,8 +3,10 @@
 It runs them repeatedly, each time from a fresh module.
 """
 
+import os
 from collections.abc import Callable
-from functools import cached_property
+from contextlib import redirect_stderr, redirect_stdout
+from functools import cached_property, partial
 from pathlib import Path
 
 import torch
@@ -32,8 +34,8 @@ def check_load(bundle: CodeBundle, folder: Path, table: ColumnTable) -> LoadChec
     Raises:
         AttemptFailed: the code cannot be imported.
     """
-    runs, known = _Runs(bundle, folder, table), words(bundle)
-    code, has_generator = runs.started(0), any(generator in known for generator in GENERATORS)
+    runs = _Runs(bundle, folder, table)
+    code, has_generator = runs.started(0), _has_generator(bundle)
     found = LoadCheckReply("independent")
     if code.function("load") is not None:
         found = LoadCheckReply(check_rows(table, runs.load, has_generator=has_generator))
@@ -41,6 +43,24 @@ def check_load(bundle: CodeBundle, folder: Path, table: ColumnTable) -> LoadChec
         return found
     is_dependent = are_inputs_dependent(table, runs.inputs, has_generator=has_generator)
     return LoadCheckReply("in evaluate") if is_dependent else found
+
+
+def check_load_of_batches(bundle: CodeBundle, folder: Path, table: ColumnTable) -> LoadCheckReply:
+    """As ``check_load``, for a ``load`` that gets each batch of a shared dataset. It builds no model."""
+    runs = _Runs(bundle, folder, table)
+    # What the code prints about made-up rows would mislead the reader of the job's log.
+    with Path(os.devnull).open("w", encoding="utf-8") as nowhere, redirect_stdout(nowhere), redirect_stderr(nowhere):
+        if runs.started(0).function("load") is None:
+            return LoadCheckReply("independent")
+        check = partial(check_rows, table, runs.load, has_generator=_has_generator(bundle))
+        verdict = check()
+        is_proven = verdict == "dependent" and check(needs_proof=True) == "dependent"
+    return LoadCheckReply("proven" if is_proven else verdict)
+
+
+def _has_generator(bundle: CodeBundle) -> bool:
+    known = words(bundle)
+    return any(generator in known for generator in GENERATORS)
 
 
 class _Runs:

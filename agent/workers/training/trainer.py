@@ -103,7 +103,7 @@ from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained,
 from agent.workers.training.hugging_face.publishing import check_publishable, check_published
 from agent.workers.training.job_code import JobCode, takes_table
 from agent.workers.training.kept_model import KeptModel
-from agent.workers.training.load_check import check_load
+from agent.workers.training.load_check import check_load, check_load_of_batches
 from agent.workers.training.local_rounds import Attempt, LocalRounds, Outcome
 from agent.workers.training.metrics_validation import compared, differing, results
 from agent.workers.training.missing_values import check_used_samples, try_missing_values
@@ -513,6 +513,8 @@ class Trainer:
             raise UsageError("this trainer was given no data")
         self._seal(self._linked_images())
         table = self._tables[0]
+        if self._shared is not None and not self._prepared_job().evaluate_only:
+            return check_load_of_batches(self._bundle, self._source, table)
         table = self._private.make_up_table(table, self._bundle) if is_made_up else table
         return check_load(self._bundle, self._source, table)
 

@@ -9,6 +9,8 @@ import torch
 from preloaded import preloaded
 from safetensors.torch import load_file
 
+from agent.logic.training.code_report_filter import FITTED_TO_BATCH, MAYBE_FITTED_TO_BATCH
+
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 TRAINED, HELD = 150, 20
@@ -54,12 +56,12 @@ def data(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-def try_job(data: Path, source: str, keys: str, *words: object, dataset: str = "shared:corpus"):
+def try_job(data: Path, source: str, keys: str, *words: object, dataset: str = "shared:corpus", status: int = 0):
     (data.parent / "main.py").write_text(source)
     (job := data.parent / "job.toml").write_text(f'name = "a"\ncode = "main.py"\ndataset = "{dataset}"\n{keys}')
     words = ("job", "try", job, "--data", data, "--out", data.parent / "out", *words)
     done = preloaded(for_sites=True).run([*map(str, words)], "", "", 500)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == status, done.stdout + done.stderr
     return done
 
 
@@ -134,3 +136,13 @@ def test_tokens_are_cut_as_the_options_say(tmp_path) -> None:
     done = try_job(tokens, source, "epochs = 1", "--dtype", "uint16", "--sequence", 3, "--holdout", 0.2)
     assert "2 sites share 80 samples, and evaluate on the same 20 others" in done.stdout
     assert "stopped early" not in done.stdout
+
+
+def test_a_load_that_scales_each_batch_is_refused_and_one_that_may_do_so_gets_a_warning(data) -> None:
+    source = (
+        "import torch\nmodel = lambda: torch.nn.Linear(1, 1)\n"
+        "load = lambda table: ((table['x'] - table['x'].mean() + %s)[:, None], table['x'])\n"
+    )
+    keys, words = "rounds = 1\nround_steps = 1", ("--sites", 1)
+    assert FITTED_TO_BATCH in try_job(data, source % "0", keys, *words, status=1).stderr
+    assert MAYBE_FITTED_TO_BATCH in try_job(data, source % "torch.rand(table.count)", keys, *words).stdout

@@ -14,6 +14,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.bundles.column_kinds import IDLE_GPU, ROWS_CHANGED, caveat_warnings, gpu_warning, unused_rows_warning
 from agent.logic.bundles.notation import unite_notations
+from agent.logic.training.code_report_filter import MAYBE_FITTED_TO_BATCH
 from agent.logic.training.column_differences import Difference, cause_of_failure, difference
 from agent.wire.data_report import (
     MISFITS_MAX,
@@ -131,6 +132,8 @@ class DataComparison:
             yield text
         if text := unused_rows_warning(one.report):
             yield text
+        if one.report.is_load_dependent:
+            yield MAYBE_FITTED_TO_BATCH
         if text := gpu_warning(one.report.gpu):
             yield text
 

@@ -5,7 +5,7 @@ import torch
 
 from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
 from agent.workers.data.column_table import ColumnTable
-from agent.workers.training.load_check import check_load
+from agent.workers.training.load_check import check_load, check_load_of_batches
 
 CODE = """
 import torch
@@ -37,3 +37,53 @@ def test_a_scaler_in_evaluate_is_found(call, verdict, tmp_path) -> None:
     bundle = CodeBundle("main.py", (SourceFile("main.py", (CODE % call).encode()),))
     table = ColumnTable({"age": age, "bmi": bmi}, 60)
     assert check_load(bundle, tmp_path, table).verdict == verdict
+
+
+LOAD = """
+import torch
+from torch.nn.utils.rnn import pad_sequence
+
+def load(table):
+    print("loading")
+    x, labels, rows = table["x"], table["label"], [torch.tensor(row) for row in table["tokens"]]
+    return %s
+"""
+
+
+@pytest.mark.parametrize(
+    ("result", "verdict"),
+    [
+        ("(x - x.mean()) / x.std()", "proven"),
+        ("x, torch.tensor([sorted({*labels}).index(label) for label in labels])", "proven"),
+        ("x / x.max(), pad_sequence(rows, True)", "proven"),
+        ("x - x.mean() + torch.randn_like(x)", "dependent"),
+        ("torch.cat(rows)[: sum(map(len, rows)) // 8 * 8].view(-1, 8)", "dependent"),
+        ("pad_sequence(rows, True, -100)", "independent"),
+        ("x[x > 0.3]", "independent"),
+        ("x + torch.randn_like(x)", "independent"),
+    ],
+)
+def test_a_load_of_batches_is_refused_only_if_no_harmless_cause_is_possible(result, verdict, tmp_path, capsys) -> None:
+    assert verdict_for_batches(result, tmp_path) == verdict
+    assert not capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    "result",
+    [
+        "pad_sequence([row.float() for row in rows], True, -1)",
+        "pad_sequence([row.float() for row in rows], True, padding_side='left')",
+        "torch.lerp(x, x[torch.randperm(len(x))], torch.rand(()))",
+        "torch.cat(rows)[: 2 * len(rows)].view(-1, 2)",
+    ],
+)
+def test_unusual_padding_mixing_and_packing_are_not_refused(result, tmp_path) -> None:
+    assert verdict_for_batches(result, tmp_path) in ("dependent", "independent")
+
+
+def verdict_for_batches(result: str, folder) -> str:
+    x = torch.rand(21, generator=torch.Generator().manual_seed(0))
+    tokens = [[1 + (row * 7 + at) % 50 for at in range(2 + row)] for row in range(21)]
+    table = ColumnTable({"x": x, "label": ["cat", "dog", "eel"] * 7, "tokens": tokens}, 21)
+    bundle = CodeBundle("main.py", (SourceFile("main.py", (LOAD % result).encode()),))
+    return check_load_of_batches(bundle, folder, table).verdict

@@ -115,3 +115,10 @@ def test_a_round_names_the_sites_that_last_trained_on_a_gpu() -> None:
     assert ({*check.gpu_sites}, check.warnings) == ({ANNA, BERT}, ())
     rounds.offer(ANNA, DataReport(AGE.columns, "unavailable"))
     assert rounds.commit().gpu_sites == (BERT,)
+
+
+def test_a_load_that_may_be_fitted_to_each_batch_counts_with_a_warning() -> None:
+    rounds = Rounds()
+    assert rounds.offer(ANNA, DataReport(AGE.columns, is_load_dependent=True)) == {ANNA}
+    (warning,) = rounds.commit().warnings
+    assert warning.text.startswith("load gets one batch at a time")
