@@ -123,14 +123,12 @@ def test_a_running_job_warns_of_skipped_chats_and_its_checkpoint_loads(sites, fo
 
 
 @pytest.mark.prove
-def test_a_job_that_has_trained_on_no_chat_publishes_nothing(sites, folder):
+def test_a_job_that_can_train_on_no_chat_fails_in_its_first_round(sites, folder):
     push_chats(sites[0], folder, "agents", ["agent"])
-    keys = 'dataset = "shared:agents"\nbatch = 4\nepochs = 1\nround_steps = 10\npublish = "untrained"\n'
+    keys = 'dataset = "shared:agents"\nbatch = 4\nepochs = 1\nround_steps = 10\n'
     watched = submit(sites[0], folder, keys, "--watch")
     assert watched.returncode == 1
-    running, ended = watched.stdout.split("held back: it was trained on no token")
-    assert "WARNING" in running
-    assert "published as" not in ended
+    assert "NoAssistantTurn" in watched.stdout
 
 
 @pytest.mark.prove

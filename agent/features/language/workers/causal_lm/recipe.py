@@ -15,7 +15,7 @@ from torch import Tensor, distributed, nn
 from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
 
 from .packing import MicroBatch, micro_batches
-from .row_counts import RowLog
+from .row_counts import RowCounts, RowLog
 from .samples import IGNORED, Sample, SampleReader, SequenceTooLong, TokenBeyondVocabulary
 
 SEQUENCE = 2048
@@ -26,6 +26,8 @@ BETAS = (0.9, 0.95)
 """Those of GPT-3 and Llama."""
 WARMUP_SHARE = 0.05
 WARMUP_STEPS_MAX = 1000
+IDLE_ROWS_MIN = 16
+"""Fewer rows may all be unusable by chance."""
 LOSS_MAX = 700.0
 """The perplexity of a larger loss is no float."""
 
@@ -64,6 +66,8 @@ class Recipe:
         )
         self._takes_positions = False
         self._row_log, self._has_begun = RowLog(), False
+        self._idle_rows: RowCounts | None = None
+        """Those of a shared dataset that were read since the job began; None once one of them was learned from."""
 
     def _read_config(self) -> Any:
         config = AutoConfig.from_pretrained(self._base, trust_remote_code=False)
@@ -108,6 +112,8 @@ class Recipe:
         samples, counts = self._reader.read(table)
         if not self._has_begun:
             counts.require_mostly_usable()
+        elif self._idle_rows is not None:
+            self._idle_rows.include(counts)
         self._row_log.write(counts, table.place)
         table.report_rows(skipped=counts.skipped, cut=counts.cut)
         return {"samples": samples, **({"rows": table.sample_ids.tolist()} if self._settings["log_samples"] else {})}
@@ -115,6 +121,8 @@ class Recipe:
     def train(self, model: nn.Module, data: Any, run: Any) -> None:
         """Make a step of AdamW for each batch. Its loss is the mean over the tokens of all processes."""
         self._has_begun = True
+        if run.round == 1:
+            self._idle_rows = RowCounts()
         model = run.parallelize(model, shard=self._settings["fsdp"])
         optimizer = run.keep("optimizer", lambda: self._make_optimizer(model, run.device))
         for batch in run.batches(data):
@@ -129,6 +137,7 @@ class Recipe:
                 if part.tokens:
                     run.report(loss=summed / part.tokens, tokens=part.tokens)
             if parts:
+                self._idle_rows = None
                 nn.utils.clip_grad_norm_(model.parameters(), self._settings["gradient_norm_max"])
                 for group in optimizer.param_groups:
                     group["lr"] = rate
@@ -136,6 +145,8 @@ class Recipe:
                 optimizer.zero_grad()
             if self._settings["log_samples"]:
                 _log_samples(batch, run)
+        if self._idle_rows is not None and self._idle_rows.rows >= IDLE_ROWS_MIN:
+            self._idle_rows.require_mostly_usable()
 
     def evaluate(self, model: nn.Module, data: Data, run: Any) -> dict[str, float]:
         """Return the mean loss of the held-out tokens, and its perplexity."""

@@ -50,6 +50,13 @@ class RowCounts:
         self.errors.setdefault(type(error).__name__, error)
         self._count(type(error).__name__)
 
+    def include(self, later: "RowCounts") -> None:
+        """Count the rows of another table as if they followed these."""
+        self.first_rows = {kind: self.rows + row for kind, row in later.first_rows.items()} | self.first_rows
+        self.errors = later.errors | self.errors
+        self.kinds.update(later.kinds)
+        self.rows += later.rows
+
     def require_mostly_usable(self) -> None:
         """Raise the most frequent mistake if most rows have one. Empty rows count for neither side."""
         filled = self.rows - self.kinds[EMPTY]
