@@ -58,7 +58,10 @@ def _checks(core: Core) -> Iterator[Finding]:
     readers = Audience.ALL if core.driver.fault else ~Audience.STATUS
     yield Finding("database", problem_if(found), evidence, remedy, readers=readers, reasons=found[-1:])
     found = site.blob_retention.damaged()
-    remedy = "push the same model file again; other sites make the files of jobs again"
+    remedy = (
+        "for a model, push the same file again; for a dataset, repeat `atoll dataset push` with the same files; "
+        "other sites make the files of jobs again"
+    )
     yield Finding("blobs", problem_if(found), "; ".join(found) or "none is known to be damaged", remedy, reasons=found)
     found = unread(site.catalog, site.swim, site.identities)
     yield from for_each("unread-documents", "advice", found, readers=Audience.STATUS)
