@@ -297,8 +297,7 @@ def outcome(answer: JobSummary) -> list[str]:
             f"{listed(metrics, means=means_in(answer))} on {result.images} samples held out,"
             f" parameters {clean(result.parameters)[:12]}"
         )
-        results = {check.name: check.result for check in answer.checks}
-        if "result" in label and result.is_at_chance and results.get("learning") != "passed":
+        if "result" in label and _has_learned_nothing(answer, result):
             lines.append(
                 f"NOTHING WAS LEARNED: guessing would be right for {result.chance:.4f} of the"
                 " samples; try another learning_rate, more rounds, or outer = 'none', and look at the data's labels"
@@ -309,6 +308,15 @@ def outcome(answer: JobSummary) -> list[str]:
     if answer.final and answer.final.is_personal:
         lines.append("PERSONAL: these metrics need tensors that stay at each site; the result's files lack them")
     return lines + _describe_publication(answer)
+
+
+def _has_learned_nothing(answer: JobSummary, result: EvaluatedRound) -> bool:
+    """``is_at_chance`` alone does not prove it: it is also true of a good accuracy on a few rows."""
+    if not result.is_at_chance:
+        return False
+    if check := next((check for check in answer.checks if check.name == "learning"), None):
+        return check.result == CheckResult.FAILED
+    return result.accuracy is not None and result.chance is not None and result.accuracy <= result.chance
 
 
 def _describe_publication(answer: JobSummary) -> list[str]:

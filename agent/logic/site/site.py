@@ -1082,5 +1082,5 @@ def _job_summary(finished: job.Finished) -> str:
     if metrics and final is not None and finished.job.code and not final.findings.is_pooled:
         scores += " (mean over sites)"
     if final is not None and final.is_at_chance:
-        scores += ", which is no better than guessing"
+        scores += ", which may be no better than guessing"
     return f"job {finished.job.id} ended after {finished.round} rounds{made}{scores}"

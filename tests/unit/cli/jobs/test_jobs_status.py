@@ -239,6 +239,15 @@ def test_the_last_line_of_a_watch_tells_what_the_job_has_made(canned: "CannedSit
     assert "published as digits:a" in shown
 
 
+@pytest.mark.parametrize("results", [["not_measured"], []])
+def test_too_few_rows_do_not_prove_that_nothing_was_learned(canned: "CannedSite", atoll: "Atoll", results) -> None:
+    checks = [{"name": "learning", "result": result, "reason": "too few rows"} for result in results]
+    canned.changes = [change("finished", 3, final={**RESULT, "chance": 0.65}, checks=checks)]
+    shown = atoll("job", "watch", ID).out
+    assert "accuracy 0.9000" in shown
+    assert "NOTHING WAS LEARNED" not in shown
+
+
 @pytest.mark.parametrize(
     ("noise", "final", "said", "unsaid"),
     [
