@@ -110,6 +110,10 @@ class SimulatedContext:
         """Virtual time."""
         return now + self._site.wall_offset_s
 
+    def is_outside(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
+        """Never: the simulation has no residency labels."""
+        return False
+
     def is_too_large(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
         """Never: all simulated sites run this release."""
         return False

@@ -55,4 +55,4 @@ def test_a_job_fails_and_says_why_when_its_regions_have_given_up(seed):
     values = [site.site_jobs.machines[world.job.id].value for site in world.sites]
     assert {state.state for state in values} == {"failed"}
     assert "in region" in values[0].reason
-    assert "3 sites gave up (it failed)" in values[0].reason
+    assert "0, 2, 4 gave up (it failed)" in values[0].reason

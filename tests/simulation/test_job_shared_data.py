@@ -8,6 +8,7 @@ from statistics import median
 import job_scenarios
 import pytest
 
+from agent.logic.bundles.error_summary import SHARD_MISSING
 from agent.logic.federation.rounds.sample_leasing import SampleLeasing
 from agent.logic.federation.samples.position_set import PositionSet
 from agent.logic.federation.samples.site_leases import SiteLeases
@@ -241,6 +242,22 @@ def test_a_shard_that_no_site_can_read_fails_a_job_with_epochs_and_is_not_skippe
     last = world.run().evidence.chosen[-1].value
     assert (last.state, "gave up (damaged)" in last.reason) == ("failed", True)
     assert last.totals.samples <= 5 * 200
+
+
+@pytest.mark.parametrize(("sites_min", "lost"), [(1, {3}), (2, {0, 1, 2, 3, 4, 5}), (4, {3})])
+def test_a_job_outlasts_the_holders_of_its_shards(sites_min, lost):
+    data, back_at = replace(STEPS, shards=(200,) * 6, passes=1), 1500.0
+    world = World(1, replace(CALM, rounds=ROUNDS_MAX, sites_min=sites_min, seconds=back_at, shared=data))
+    train = world._effects.train
+
+    def fetch(site, effect):
+        if world.network.now < back_at and any(span.shard in lost for span in effect.spans):
+            world.later(site, world.network.now + 30.0, events.AttemptEnded(effect.round, "", SHARD_MISSING))
+        else:
+            train(site, effect)
+
+    world._effects.train = fetch
+    assert world.samples(world.checked_rounds()) == whole_passes(data)
 
 
 def test_the_samples_of_a_site_whose_updates_are_all_refused_go_to_the_others():

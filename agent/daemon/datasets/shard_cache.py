@@ -16,8 +16,9 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.datasets.unfinished_pushes import UnfinishedPushes
 from agent.daemon.datasets.versions import is_allowed_here, list_running_jobs, list_versions_in_use
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, Corruption, Malformed, NotFound, Refused, Unreachable
+from agent.foundation.errors import AtollError, Busy, Corruption, Malformed, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
+from agent.logic.bundles.error_summary import CACHE_IN_USE, SHARD_MISSING
 from agent.logic.datasets.index import INDEX_BYTES_MAX, DatasetIndex, decode_index
 from agent.logic.datasets.shard_plan import ShardPlan
 from agent.logic.site.site_events_and_effects import BlobDamaged, ShardClaim, ShardsClaimed, ShardsPlanned, WantedShard
@@ -118,7 +119,11 @@ class ShardCache:
 
     @contextmanager
     def _using(self, digests: Collection[Digest]) -> Iterator[None]:
-        self._plan.use(digests, self._core.settings.storage.shard_cache_bytes)
+        try:
+            self._plan.use(digests, self._core.settings.storage.shard_cache_bytes)
+        except Busy as error:
+            error.summary = CACHE_IN_USE
+            raise
         self.wake()
         try:
             yield
@@ -163,11 +168,13 @@ class ShardCache:
                 received, moved_at = progress.stored_bytes, monotonic_s()
             has_failed = failure is not None and failure.at > began + PATIENCE_S
             if has_failed or monotonic_s() > moved_at + STALLED_S:
-                raise Unreachable(
+                error = Unreachable(
                     "a file of the shared dataset cannot be fetched",
                     why=failure.reason if failure else f"nothing has arrived for {STALLED_S:.0f} s",
                     mend="start a site that atoll dataset show lists, or repeat atoll dataset push",
                 )
+                error.summary = SHARD_MISSING
+                raise error
             await self._has_looked.wait()
 
     # --- for the rest of the feature -------------------------------------------------------------
@@ -319,7 +326,7 @@ def _telling_other_sites() -> Iterator[None]:
     try:
         yield
     except AtollError as error:
-        error.summary = "; ".join(filter(None, (error.what, error.mend)))
+        error.summary = error.summary or "; ".join(filter(None, (error.what, error.mend)))
         raise
 
 

@@ -92,10 +92,7 @@ class AdminCommittees:
         new = self._site(by)
         if new in machine.committee:
             raise Refused(f"{by} is in the committee already", mend="name another site")
-        if not site_jobs.may_hold(machine.job, new):
-            raise Refused(
-                f"the job's residency, or its region, does not allow its parameters at {by}{_or_older(machine)}"
-            )
+        self._require_allowed(machine, new, by)
         return new
 
     async def recover(self, job: str, members: tuple[str, ...]) -> RecoveredJob:
@@ -111,10 +108,7 @@ class AdminCommittees:
         if len(set(new)) != len(new):
             raise Refused("a site is named twice", mend="each member has one vote")
         for site_id, name in zip(new, members, strict=True):
-            if not site.site_jobs.may_hold(machine.job, site_id):
-                raise Refused(
-                    f"the job's residency, or its region, does not allow its parameters at {name}{_or_older(machine)}"
-                )
+            self._require_allowed(machine, site_id, name)
         left, present = await self._voting(machine), machine.holders
         if spared := [name_of(site, site_id) for site_id in left if site_id not in new]:
             raise Refused(
@@ -226,6 +220,14 @@ class AdminCommittees:
             raise NotFound(f"no site {name!r}", mend="see atoll members")
         return known[0]
 
+    def _require_allowed(self, machine: JobMachine, member: SiteId, name: str) -> None:
+        site_jobs = self._driver.site.site_jobs
+        if site_jobs.may_hold(machine.job, member):
+            return
+        if site_jobs.is_outside(machine.job, member):
+            raise Refused(f"the job's residency, or its region, does not allow its parameters at {name}")
+        raise Refused(f"the Atoll at {name} is too old for the job", mend="upgrade it, or name another site")
+
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
@@ -251,7 +253,3 @@ def _name(body: Mapping[str, Any], key: str) -> str:
     if not isinstance(found, str) or len(found) > NAME_CHARS_MAX:
         raise UsageError(f"{key}: expected the name of a site")
     return found
-
-
-def _or_older(machine: JobMachine) -> str:
-    return ", or the Atoll there is too old for the job" if machine.job.is_protected else ""

@@ -38,7 +38,7 @@ from agent.daemon.jobs.metrics import (
     underway,
 )
 from agent.daemon.jobs.observation import observe
-from agent.daemon.jobs.participants import JobCohorts, with_former_participants
+from agent.daemon.jobs.participants import JobCohorts, count_updates, note_stall, with_former_participants
 from agent.daemon.jobs.results import AdminJobResults
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
@@ -156,6 +156,10 @@ class AdminJobs:
             for job in self._site.catalog.of_kind(Job)
             if (stone := site_jobs.tombstone(job.id)) is not None
         ]
+
+    async def with_wait(self, row: JobRow) -> JobRow:
+        """See ``JobCohorts.with_wait``."""
+        return await self._cohorts.with_wait(row)
 
     def _listed_metrics(self, machine: JobMachine) -> ListedMetrics:
         is_withheld = bool(self._withheld(machine.job))
@@ -282,6 +286,7 @@ class AdminJobs:
         details.final_sites = final_sites(machine.job, await results.by_site(machine), self._name)
         details.training = await self.figures.of_job(machine, self._site.site_jobs.region(machine.job.id))
         details.updates = participants.updates
+        note_stall(details, participants.stalled_because)
         if has_round_figures:
             await self.figures.add_to_rounds(machine, rounds)
         else:
@@ -388,8 +393,9 @@ class AdminJobs:
         unwatch = self._driver.watch(changed.set)
         last: WatchedJob | None = None
         sent_at = 0.0
-        looked_at, vacancy = -NEVER, None
-        updates, updates_round, sent_updates = None, 0, None
+        looked_at, vacancy, stall = -NEVER, None, ""
+        updates, updates_round = None, 0
+        sent_round: tuple[OpenUpdates | None, str] = None, ""
         try:
             while True:
                 changed.clear()
@@ -398,7 +404,8 @@ class AdminJobs:
                     await observe(self._driver, [machine], Observed(is_watching=True))
                     is_long = (machine.vacant_s(monotonic_s()) or 0.0) >= VACANT_S
                     vacancy = await self._election(machine) if is_long else None
-                    updates_round, updates = _committed(machine), await self._cohorts.updates(machine)
+                    updates_round, report = _committed(machine), await self._cohorts.report(machine)
+                    updates, stall = count_updates(machine, report), self._cohorts.explain_stall(machine, report)
                 if machine.is_over:
                     await observe(self._driver, [machine], Observed())
                 update = self._watched_state(machine, vacancy)
@@ -408,11 +415,11 @@ class AdminJobs:
                 now = monotonic_s()
                 is_over = machine.is_over  # it may end while the reader takes this update
                 if is_over or machine.job.is_paused or updates_round != _committed(machine):
-                    updates = None
-                has_news = _is_training(machine, self._site) or updates != sent_updates
+                    updates, stall = None, ""
+                has_news = _is_training(machine, self._site) or (updates, stall) != sent_round
                 if update != last or (has_news and now - sent_at >= PROGRESS_EVERY_S):
-                    last, sent_at, sent_updates = update, now, updates
-                    yield await self._with_progress(machine, update, updates)
+                    last, sent_at, sent_round = update, now, (updates, stall)
+                    yield await self._with_progress(machine, update, updates, stall)
                 if is_over:
                     return
                 with suppress(TimeoutError):
@@ -420,7 +427,9 @@ class AdminJobs:
         finally:
             unwatch()
 
-    async def _with_progress(self, machine: JobMachine, state: WatchedJob, updates: OpenUpdates | None) -> WatchedJob:
+    async def _with_progress(
+        self, machine: JobMachine, state: WatchedJob, updates: OpenUpdates | None, stalled_because: str
+    ) -> WatchedJob:
         """Add what costs too much to compute at each event, or changes all the time."""
         site_jobs = self._site.site_jobs
         told = WatchedJob.merge(state, underway(machine, site_jobs, monotonic_s()))
@@ -430,6 +439,7 @@ class AdminJobs:
         else:
             told.training = self.figures.of_running_job(machine, region)
         told.updates = updates
+        note_stall(told, stalled_because)
         return told
 
     def _watched_state(self, machine: JobMachine, vacancy: Vacancy | None) -> WatchedJob:
@@ -575,8 +585,8 @@ class AdminJobs:
         async def jobs(request: web.Request) -> web.Response:
             rows = await self.jobs()
             # Only on request, because a page that polls must not call other sites each time.
-            if request.query.get("reasons") and any(row.state == "resting" for row in rows):
-                rows = await asyncio.gather(*map(self._cohorts.with_wait, rows))
+            if request.query.get("reasons"):
+                rows = await asyncio.gather(*map(self.with_wait, rows))
             return answer(JobList(jobs=rows))
 
         async def show(request: web.Request) -> web.Response:

@@ -235,7 +235,11 @@ def underway(machine: JobMachine, site_jobs: SiteJobs, now: float) -> JobProgres
         found.training_here = OpenTraining(
             steps=work.steps, train_loss=work.loss, unit=work.unit, per_s=training_pace.speed(work), training_share=None
         )
-    if value is not None and value.state == "running" and not (job.is_paused or job.is_cancelled):
+    if (
+        value is not None
+        and value.state == "running"
+        and not (job.is_paused or job.is_cancelled or machine.vacant_s(now))
+    ):
         rounds = training_pace.recent_work(machine.history)
         if (last := training_pace.last_round(length_of(job, value), rounds)) is not None:
             found.left_s = machine.time_left.left_s(value.cycle.after + last, now, training_pace.usual_round_s(rounds))

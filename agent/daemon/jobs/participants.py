@@ -1,20 +1,22 @@
 """The participants of a job, as its aggregator and this site know them."""
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.reachability import own_reasons
-from agent.daemon.core.site_names import name_of
+from agent.daemon.core.site_names import name_of, name_some
 from agent.drivers.mesh.client import MeshClient
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.fleet_answers import FleetAnswers, Unanswered
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId, SiteId
+from agent.logic.bundles.error_summary import PASSING
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.rounds.update_collection import NO_ANSWER
 from agent.logic.membership.member import Member
 from agent.logic.site.site import Site
-from agent.wire.answers.jobs import CountedUpdate, JobRow, OpenUpdates, ParticipantRow, RoundRow
+from agent.wire.answers.jobs import CountedUpdate, JobDetails, JobRow, OpenUpdates, ParticipantRow, RoundRow, WatchedJob
 from agent.wire.membership_records import Feature
 from agent.wire.mesh_calls import (
     COHORT_TOLD_MAX,
@@ -29,6 +31,7 @@ from agent.wire.mesh_calls import (
 ASKED_MAX = 64
 """Sites asked one by one, all at once: a screen has no room for more."""
 OFFLINE = {"left": "its agent was stopped", "dead": "it does not respond"}
+DRAINED = "it takes no work until atoll undrain is run there"
 ASK_TIMEOUT_S = 2.0
 """A person is waiting; without a reply only this site's own state is shown."""
 
@@ -42,6 +45,8 @@ class Participants(Struct):
     unanswered: list[Unanswered]
     """Sites that have no row because of a limit, or that may wait for hosts although their row says ``training``."""
     updates: OpenUpdates | None = None
+    stalled_because: str = ""
+    """See ``JobCohorts.explain_stall``."""
 
 
 class JobCohorts:
@@ -52,12 +57,12 @@ class JobCohorts:
         self._site, self._mesh, self._obstacles = site, mesh, obstacles
 
     async def participants(self, machine: JobMachine) -> Participants:
-        """Return a row for each participant and each site that is offline."""
+        """Return a row for each participant and each site that is offline or drained."""
         missing = FleetAnswers[Reply]()
-        report = await self._report(machine)
+        report = await self.report(machine)
         rows, waiting_for = await self._reported(machine, report, missing)
         await self._mark_queued(machine, rows, missing)
-        offline = self._rows(self._offline(machine), {})
+        offline = self._rows(self._absent(machine), {})
         # The aggregator's list still has a site that stopped during the round; an update that has arrived counts.
         fetched = {participant.name for participant in rows if participant.state == "fetched"}
         offline = [participant for participant in offline if participant.name not in fetched]
@@ -74,18 +79,39 @@ class JobCohorts:
         for row in offline[ASKED_MAX:]:
             missing.add(row.name, Unreachable(row.reason))
         rows = [row for row in rows if row.name not in names] + offline[:ASKED_MAX]
-        return Participants(rows, waiting_for, missing.list_unanswered(), _count_updates(machine, report))
+        stall = self.explain_stall(machine, report)
+        return Participants(rows, waiting_for, missing.list_unanswered(), count_updates(machine, report), stall)
 
-    async def updates(self, machine: JobMachine) -> OpenUpdates | None:
-        """Return how many updates the open round has; None if its aggregator does not tell."""
-        return _count_updates(machine, await self._report(machine))
+    def explain_stall(self, machine: JobMachine, report: CohortReport | None) -> str:
+        """Return what a running job waits for, and which sites are the cause, if no site works on its open round."""
+        if report is None or not report.waiting_for or machine.value is None or machine.value.state != "running":
+            return ""
+        absent = {entry.site: entry.state for entry in self._absent(machine)}
+        is_any_at_work = any(
+            member.state in ("invited", "training", "offered") and (member.region or member.site not in absent)
+            for member in report.members
+        )
+        if is_any_at_work or sum(member.state == "fetched" for member in report.members) >= machine.job.sites_min:
+            return ""
+        causes = defaultdict[str, list[SiteId]](list)
+        for member in report.members:
+            if member.state == "withdrawn" and member.reason in PASSING and member.site not in absent:
+                causes[member.reason].append(member.site)
+        for site, state in absent.items():
+            causes[state].append(site)
+        parts = (f"{name_some(self._site, sites)}: {cause}" for cause, sites in causes.items())
+        return "; ".join((f"waiting for {report.waiting_for}", *parts))
 
-    async def _report(self, machine: JobMachine) -> CohortReport | None:
+    async def report(self, machine: JobMachine) -> CohortReport | None:
+        """Return what the aggregator knows of the open round; None if it does not tell."""
         return await self._from_aggregator(machine) if machine.aggregation is None else machine.aggregation.report()
 
     async def with_wait(self, row: JobRow) -> JobRow:
-        """Add to a resting job's row of the list what it waits for, which only its aggregator knows."""
+        """Add to a resting or stalled job's row of the list what it waits for, which only its aggregator knows."""
         machine = self._site.site_jobs.machines.get(JobId(row.id))
+        if row.state == "running" and machine is not None:
+            note_stall(explained := JobRow.merge(row), self.explain_stall(machine, await self.report(machine)))
+            return explained
         if row.state != "resting" or row.withheld or machine is None or machine.aggregation is not None:
             return row
         explained = JobRow.merge(row)
@@ -129,19 +155,23 @@ class JobCohorts:
         alive = [member for member in self._site.swim.members().values() if member.state == "alive"]
         return [member for member in alive if self._site.site_jobs.may_hold(machine.job, member.site)]
 
-    def _offline(self, machine: JobMachine) -> list[CohortReportEntry]:
-        """Return the offline members that the open round lacks, as seen from here; the aggregator may be among them."""
+    def _absent(self, machine: JobMachine) -> list[CohortReportEntry]:
+        """Return the offline and drained members, as seen from here; the aggregator may be among them."""
         if machine.is_over or machine.job.is_paused:
             return []
         site, last = (self._site, machine.history.content(machine.value.round if machine.value else 0))
         needed = {*machine.committee, *(contribution.site for contribution in (last.entries if last else ()))}
         found = [
-            CohortReportEntry(member.site, "offline", OFFLINE[member.state])
+            CohortReportEntry(member.site, "drained", DRAINED)
+            if member.is_drained
+            else CohortReportEntry(member.site, "offline", OFFLINE[member.state])
             for member in site.swim.members().values()
-            if member.state in OFFLINE
+            if (member.state in OFFLINE or member.is_drained)
             and not site.identities.is_gone(member.site)
             and site.site_jobs.may_hold(machine.job, member.site)
         ]
+        if site.is_draining and site.site_jobs.may_hold(machine.job, site.me):
+            found.append(CohortReportEntry(site.me, "drained", DRAINED))
         return sorted(found, key=lambda entry: entry.site not in needed)
 
     async def _reported(
@@ -237,7 +267,14 @@ def with_former_participants(
     return [*rows, *(ParticipantRow(site=sites[party], state="over", reason="", name=party) for party in former)]
 
 
-def _count_updates(machine: JobMachine, report: CohortReport | None) -> OpenUpdates | None:
+def note_stall(job: JobRow | JobDetails | WatchedJob, stalled_because: str) -> None:
+    """Let a job that cannot go on say why, and give it no time left."""
+    if stalled_because:
+        job.reason, job.left_s = job.withheld or stalled_because, None
+
+
+def count_updates(machine: JobMachine, report: CohortReport | None) -> OpenUpdates | None:
+    """Return how many updates the open round has; None if its aggregator does not tell."""
     if report is None or not 0 < len(report.members) < COHORT_TOLD_MAX:
         return None
     if machine.value is None or machine.value.state != "running":  # the report is of the round before

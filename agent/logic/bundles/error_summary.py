@@ -6,7 +6,16 @@ from typing import Literal
 
 SUMMARY_CHARS_MAX = 200
 DISK_FULL = "its disk is full"
-"""The summary of work that the site will try again by itself."""
+SHARD_MISSING = (
+    "a file of the shared dataset cannot be fetched; "
+    "start a site that atoll dataset show lists, or repeat atoll dataset push"
+)
+CACHE_IN_USE = "other jobs fill its cache of shards; wait for them, or raise storage.shard_cache_bytes"
+PASSING = (DISK_FULL, SHARD_MISSING, CACHE_IN_USE)
+"""Summaries of a site's conditions that are no failure of the job: the site tries again by itself, and the job waits.
+
+Other sites recognize them by their text, so a released one must not change.
+"""
 Cause = Literal["", "site", "code"]
 """Who has to act before another attempt can succeed: the site's operator or the author of the job's code. It is empty
 if an attempt may succeed without any action.

@@ -13,7 +13,7 @@ from typing import Final
 
 from agent.foundation.backoff import Backoff
 from agent.foundation.disk_space import format_bytes
-from agent.foundation.errors import StoreFault
+from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
@@ -69,11 +69,17 @@ class ShardPlan:
         self.failures = {digest: failure for digest, failure in self.failures.items() if digest in sizes}
 
     def use(self, digests: Collection[Digest], bytes_max: int) -> None:
-        """Fetch these shards first, and keep them until ``release``; ``StoreFault`` if they do not fit."""
+        """Fetch these shards first, and keep them until ``release``.
+
+        Raises:
+            Busy: they fit only once others are released.
+            StoreFault: they never fit.
+        """
         needed_bytes = sum(map(self._cost, {*self._in_use, *digests}))
         if needed_bytes > bytes_max and any(self._cost(digest) for digest in digests if digest not in self._in_use):
-            raise StoreFault(
-                "the shards of a round do not fit into this site's cache",
+            kind = Busy if sum(map(self._cost, {*digests})) <= bytes_max else StoreFault
+            raise kind(
+                "the shards of a round do not fit into the site's cache",
                 why=f"{format_bytes(needed_bytes)} are needed at once, and it has {format_bytes(bytes_max)}",
                 mend="raise storage.shard_cache_bytes, or make the rounds shorter",
             )

@@ -210,7 +210,7 @@ class JobMachine:
             )
         else:
             self.participant = Participant(
-                env, self._sources, listener, self._on_withdrawn, self.history.content, sums, self._ask_for_lease
+                env, self._sources, listener, self._on_withdrawn, self.history.content, sums, self._volunteer_here
             )
         self.participant.is_paused = job.is_paused
         if restored.value is not None:
@@ -340,7 +340,7 @@ class JobMachine:
             case Trained():
                 self.participant.trained(event, now)
             case Advanced():
-                self.participant.advanced(event)
+                self.participant.advanced(event, now)
                 self.time_left.advanced(event, now)
                 if self.aggregation is not None:
                     self.aggregation.advanced(event, now)
@@ -939,7 +939,7 @@ class JobMachine:
         else:
             self.aggregation.withdrawn(sender, message, now)
 
-    def _ask_for_lease(self, now: float) -> None:
+    def _volunteer_here(self, now: float) -> None:
         if self.aggregation is not None:
             self.aggregation.volunteered(self._me, now)
 

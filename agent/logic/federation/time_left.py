@@ -10,6 +10,8 @@ ROUNDS_LOOKED_AT = 5
 """Recent rounds used: the pace changes when sites come and go, and the median ignores one delayed round."""
 FIRST_S_MIN = 60.0
 """The first round includes the start of the trainers, which takes most of the time of a shorter one."""
+OVERDUE_S_MIN = 60.0
+"""A round that is overdue by this much, and by twice its usual length, waits for something, and its end is unknown."""
 DONE_MIN = 0.05
 """Least share of the training steps between two reports from which a pace is estimated."""
 
@@ -62,6 +64,8 @@ class TimeLeft:
             round_s = (last_at - first_at) / (last - first)
             open_s = round_s * (1 - last) - (now - last_at)
         else:
+            return None
+        if -open_s > max(OVERDUE_S_MIN, 2 * round_s):
             return None
         return max(0.0, open_s) + round_s * (rounds - self._round - 1) or None
 

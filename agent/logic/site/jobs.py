@@ -382,8 +382,12 @@ class SiteJobContext:
             return False
         if job.trees and job.trees.has_fine_bins and member and not supports(member.record, Capability.FINE_TREES):
             return False
+        return not self.is_outside(job, site)
+
+    def is_outside(self, job: Job, site: SiteId) -> bool:
+        """See ``JobContext``."""
         identity = self._identity_of(site)
-        return identity is not None and is_within(identity.claims.jurisdiction, job.residency, self._identities.groups)
+        return identity is None or not is_within(identity.claims.jurisdiction, job.residency, self._identities.groups)
 
     def check_extension(self, job: Job) -> None:
         """Check that the job and the sites allow the ``extension`` of its new document.
@@ -650,6 +654,10 @@ class SiteJobs:
     def may_hold(self, job: Job, site: SiteId) -> bool:
         """See ``SiteJobContext.may_hold``."""
         return self._contexts.get(job.id, self._context).may_hold(job, site)
+
+    def is_outside(self, job: Job, site: SiteId) -> bool:
+        """See ``SiteJobContext.is_outside``."""
+        return self._contexts.get(job.id, self._context).is_outside(job, site)
 
     def substitute(self, job: Job, members: tuple[SiteId, ...], gone: SiteId) -> SiteId | None:
         """See ``SiteJobContext.substitute``."""

@@ -291,8 +291,8 @@ def test_without_holders_a_job_uses_caches_or_says_what_it_waits_for(sites, toke
     going, waiting = submit("cached", rounds=2, sites_min=2), submit("lost", epochs=1, sites_min=2)
     wait_for(lambda: has_finished(north.listed_job(going)), 90, "west trains on north's shards", [north, west])
     assert shards_at(west, "cached")
-    reason = "a file of the shared dataset cannot be fetched"
-    wait_for(lambda: reason in north.cli("job", "show", waiting).stdout, 90, "the job says why", [north, west])
+    reason = ": a file of the shared dataset cannot be fetched"
+    wait_for(lambda: reason in north.cli("job", "list").stdout, 90, "the job says why", [north, west])
     shown = north.cli("job", "show", waiting).stdout
     assert "start a site that atoll dataset show lists" in shown
     assert "WARNING: far: no holder of dataset lost" in shown

@@ -231,6 +231,9 @@ class CannedSite:
     async def jobs(self) -> list[JobRow]:
         return [JobRow.read(_row("digits-00000001"))]
 
+    async def with_wait(self, row: JobRow) -> JobRow:
+        return row
+
     async def job(self, job: str, **_page: int) -> Json:
         if job != "digits-00000001":
             raise NotFound(f"no job {job}", mend="`atoll job list` shows them")

@@ -43,7 +43,7 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, TRANSFER_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.answer_checks import TENSORS
-from agent.logic.bundles.error_summary import DISK_FULL, Cause
+from agent.logic.bundles.error_summary import PASSING, Cause
 from agent.logic.distribution.fetch_schedule import SHARED_CHUNKS_MIN
 from agent.logic.election.committee_reconfiguration import CommitteeRoster
 from agent.logic.federation.rounds.aggregator_takeover import SuccessorSearch
@@ -57,7 +57,7 @@ from agent.logic.federation.rounds.evaluation import (
     judged,
     of_only_round,
 )
-from agent.logic.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, over_because
+from agent.logic.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, is_only_held_up, over_because
 from agent.logic.federation.rounds.new_rows import RowPoll
 from agent.logic.federation.rounds.publication_check import (
     Measurement,
@@ -252,7 +252,7 @@ class Aggregator:
         self._is_reading = False
         self._is_worth_sharing = True
         """Whether the parameters may be so large that sites should fetch them from each other."""
-        self._stalled_round, self._drawn = StalledRound(), 0
+        self._stalled_round, self._drawn = StalledRound(self._context.name), 0
         self.gave_up_because = ""
         """Why a region's round cannot succeed. A region never fails: the whole job may do without it."""
         self._successor_search = SuccessorSearch(env, self._no_successor)
@@ -732,7 +732,7 @@ class Aggregator:
             if all(entry.state == "out" for entry in self.entries.values()):
                 self._waiting_for += "; no site takes part yet: atoll job show says why"
             self._timers["invite"] = now + INVITE_TIMEOUT_S
-            self._fail_if_hopeless(have, now)
+            self._fail_if_hopeless(have, least, now)
             return
         self.gave_up_because = ""
         is_waiting = status.open and self._is_worth_waiting(status, now)
@@ -776,7 +776,7 @@ class Aggregator:
             why = "a secure aggregation holds most of the sites that take part"
             self._waiting_for = f"at least {least} updates ({why}), {here} here so far"
             self._timers["invite"] = now + INVITE_TIMEOUT_S
-            self._fail_if_hopeless(f"{here} of at least {least} updates ({why})", now)
+            self._fail_if_hopeless(f"{here} of at least {least} updates ({why})", least, now)
         return least is None or least > here
 
     def _is_worth_waiting(self, status: CohortStatus, now: float) -> bool:
@@ -833,17 +833,21 @@ class Aggregator:
         if site != self._me and site in self._context.alive():  # regions answer otherwise
             self._outbox.ask(site, self._notice(self._value), INVITE_TIMEOUT_S, answered)
 
-    def _fail_if_hopeless(self, have: str, now: float) -> None:
+    def _fail_if_hopeless(self, have: str, least: int, now: float) -> None:
         context, entries = self._context, self.entries.values()
+        if is_only_held_up(entries, least):
+            self._stalled_round.reset()
+            self.gave_up_because = ""
+            return
         if self._drawn != self._cohort.drawn:  # the next sites may do better
             self._drawn = self._cohort.drawn
             self._stalled_round.reset()
         # Looking for members that are away goes through all, and matters only once a site has given up.
         is_away = any(entry.has_given_up for entry in entries) and context.is_anyone_away()
-        is_disk_full = any(entry.reason == DISK_FULL for entry in entries)
-        is_away = is_away or is_disk_full  # that site may come back too
-        # A site with a full disk tries the round again by itself, and updates that have cost budget are worth a wait.
-        outlasts = self._job.repeat and (is_disk_full or (is_away and self._job.privacy.epsilon))
+        is_held_up = any(entry.is_held_up for entry in entries)
+        is_away = is_away or is_held_up  # that site may come back too
+        # Updates that have cost budget are worth a wait.
+        outlasts = self._job.repeat and (is_held_up or (is_away and self._job.privacy.epsilon))
         why = self._stalled_round.hopeless_because(entries, context.alive(), now, is_anyone_away=is_away)
         if self._whole_job is not None:
             self.gave_up_because = why
@@ -1112,13 +1116,13 @@ class Aggregator:
         if self._failures < FAILURES_MAX:
             self._later("work", now + Backoff(RETRY_S).pause_s(self._failures))
             return
-        if self.phase == "exporting" and reason != DISK_FULL:
+        if self.phase == "exporting" and reason not in PASSING:
             self._not_exported_because = not_published(self._job.id, reason)
             self._finish(now)
             return
         is_last_try = self.epoch >= FAILED_EPOCHS_MAX or self._resignations >= FAILURES_MAX
         # If this site is unable, the other sites decide whether the job fails.
-        if self.phase == "initialising" and is_last_try and not is_unable and reason != DISK_FULL:
+        if self.phase == "initialising" and is_last_try and not is_unable and reason not in PASSING:
             self._fail_cycle(f"initialisation: {reason}", now)
             return
         tasks = {"initialising": "make the first parameters", "exporting": "export the model"}

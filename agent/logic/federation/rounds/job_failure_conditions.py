@@ -6,11 +6,12 @@ data comes. Jobs of older versions have none.
 A round cannot succeed if sites have given up, none is at work, and updates are missing. Sites without data may get
 some, but a job does not wait for that once others have tried and failed: it ends, and says why. It ends at once if no
 site can do better: the job's own code fails everywhere, or no site's data were ever readable. If the code has worked at
-one site, the job waits for others whose operators may still approve it.
+one site, the job waits for others whose operators may still approve it. It waits without a limit for sites
+that are only held up (``agent.logic.bundles.error_summary.PASSING``).
 """
 
-from collections import Counter
-from collections.abc import Collection, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping
 from datetime import UTC, datetime
 
 from agent.foundation.ids import SiteId
@@ -26,6 +27,8 @@ AWAY_S = 600.0
 FINAL_S = 4.0
 """Wait after a final error, so that the other participants can report that they are training."""
 REASONS_MAX = 3
+NAMES_MAX = 3
+"""The reason of a failure has little room; of more sites it has only the number."""
 
 
 def ends_at_s(job: Job, value: JobValue) -> float:
@@ -48,10 +51,19 @@ def over_because(job: Job, value: JobValue, unix_s: float) -> str:
     return f"no round was made by {day}, its latest start date"
 
 
+def is_only_held_up(entries: Collection[CohortMember], least: int) -> bool:
+    """Whether sites are held up, and either none has given up for good, or the round has ``least`` without those."""
+    held_up = sum(entry.is_held_up for entry in entries)
+    fetched = sum(entry.state == "fetched" for entry in entries)
+    return bool(held_up) and (held_up + fetched >= least or held_up == sum(entry.has_given_up for entry in entries))
+
+
 class StalledRound:
     """Remembers since when a round cannot succeed."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: Callable[[SiteId], str]) -> None:
+        """``name`` returns a site's name."""
+        self._name = name
         self._since = NEVER
 
     def reset(self) -> None:
@@ -84,7 +96,7 @@ class StalledRound:
             patience_s = AWAY_S if is_anyone_away or may_approve else GIVEN_UP_S
         if now - self._since < patience_s:
             return ""
-        return _why_given_up(given_up)
+        return _why_given_up(given_up, self._name)
 
 
 def _is_anyone_at_work(entries: Collection[CohortMember], alive: Collection[SiteId]) -> bool:
@@ -95,20 +107,23 @@ def _may_others_succeed(entries: Collection[CohortMember]) -> bool:
     return any(entry.state in ("fetched", "invited") or entry.reason == NO_ANSWER for entry in entries)
 
 
-def _why_given_up(given_up: Collection[CohortMember]) -> str:
+def _why_given_up(given_up: Collection[CohortMember], name: Callable[[SiteId], str]) -> str:
     """Return the reasons of the sites, then those of the regions."""
-    sites = _summary(Counter(entry.reason for entry in given_up if not entry.region))
-    regions = [f"in region {entry.region}, {entry.reason}" for entry in given_up if entry.region]
-    return "; ".join(filter(None, (sites, *regions[:REASONS_MAX])))
+    names = defaultdict[str, list[str]](list)
+    for entry in given_up:
+        if not entry.region:
+            names[entry.reason].append(name(entry.site))
+    regions = [f"in region {entry.region}: {entry.reason}" for entry in given_up if entry.region]
+    return "; ".join(filter(None, (_summary(names), *regions[:REASONS_MAX])))
 
 
-def _summary(reasons: Mapping[str, int]) -> str:
-    """How many sites gave up for which reasons, the most frequent first."""
-    ranked = sorted(reasons.items(), key=lambda pair: (-pair[1], pair[0]))
-    parts = [
-        f"{count} site{'s' if count > 1 else ''} gave up ({reason or 'no reason given'})"
-        for reason, count in ranked[:REASONS_MAX]
-    ]
+def _summary(names: Mapping[str, list[str]]) -> str:
+    """Which sites gave up for which reasons, the most frequent first; ``names``: of the sites, by reason."""
+    ranked = sorted(names.items(), key=lambda pair: (-len(pair[1]), pair[0]))
+    parts = []
+    for reason, sites in ranked[:REASONS_MAX]:
+        who = ", ".join(sorted(sites)) if len(sites) <= NAMES_MAX else f"{len(sites)} sites"
+        parts.append(f"{who} gave up ({reason or 'no reason given'})")
     if len(ranked) > REASONS_MAX:
-        parts.append(f"{sum(count for _, count in ranked[REASONS_MAX:])} more gave up")
+        parts.append(f"{sum(len(sites) for _, sites in ranked[REASONS_MAX:])} more gave up")
     return "; ".join(parts)

@@ -15,7 +15,7 @@ from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.bundles.error_summary import DISK_FULL
+from agent.logic.bundles.error_summary import PASSING
 from agent.logic.federation.rounds.round_length import RoundLength
 from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.rounds.update_submission import OFFER_TIMEOUT_S, RETRY, OfferListener, UpdateOffer
@@ -41,7 +41,7 @@ from agent.logic.federation.state.metric_averaging import finite
 from agent.logic.federation.state.sum_memory import OwnVector
 from agent.logic.training.update_ranges import parts_of
 from agent.wire.data_report import DataReport
-from agent.wire.mesh_calls import Done, MetricCounts, Offer, Reply, Withdraw
+from agent.wire.mesh_calls import Done, MetricCounts, Offer, Reply, Volunteer, Withdraw
 from agent.wire.messagepack_codec import pack
 from agent.wire.training_work import Lease, Span, Spans, Work
 
@@ -55,8 +55,8 @@ WORK_KEY = "update_work "
 """As ``COUNTS_KEY``, for the row with its ``UpdateWork``."""
 ATTEMPTS_MAX = 3
 """A data set or a recipe that fails three times in one round will not get better by itself."""
-DISK_PAUSE = Backoff(first_s=10.0, max_s=300.0)
-"""A site with a full disk withdraws, so that the others can go on, and tries again after a pause that doubles."""
+PASSING_PAUSE = Backoff(first_s=10.0, max_s=300.0)
+"""In a ``PASSING`` condition a site withdraws, so that others can go on, and tries again after a doubling pause."""
 SEATS_KEPT = 4
 """Invitations that are remembered, because a replaced aggregator's invitation may arrive after its successor's."""
 SOON_S = 0.001
@@ -105,17 +105,18 @@ class Participant:
         withdraw: Callable[[SiteId, Withdraw, float], None],
         known: Callable[[int], Contributions | None],
         sums: SiteSums | None = None,
-        ask_for_lease: Callable[[float], object] = lambda _now: None,
+        volunteer_here: Callable[[float], object] = lambda _now: None,
     ) -> None:
         """``withdraw`` tells this site's own aggregation that no update will come, if it is the aggregator.
 
         ``known`` returns what a committed round counted, or None if this site has not read it.
         ``sums`` is given if the job has secure sums; only a key is offered then.
-        ``ask_for_lease`` asks this site's own aggregation for samples of a shared dataset.
+        ``volunteer_here`` asks this site's own aggregation for an invitation, with samples of a shared dataset.
         """
         self._sums = sums
         self._job, self._me, self._outbox, self._context = env
         self._sources, self._withdraw, self._known = sources, withdraw, known
+        self._volunteer_here = volunteer_here
         self._update_offer = UpdateOffer(env.me, env.outbox, listener, self.follow)
         self.update: Update | None = None
         self._activity = "waiting"
@@ -136,8 +137,10 @@ class Participant:
         """The last error, for people at this site; it stays when the job is over."""
         self._withdrawn: tuple[int, int] | None = None
         self._is_withdrawing = False
+        self._is_held_up = False
+        """This site has withdrawn from the open round in a ``PASSING`` condition, and has not trained since."""
         self._again_at = NEVER
-        self._disk_pause_s = DISK_PAUSE.first_s
+        self._passing_pause_s = PASSING_PAUSE.first_s
         self._value: JobValue | None = None
         self._is_over = self._is_stopping = False
         self.is_paused = False
@@ -149,7 +152,7 @@ class Participant:
         self._release_at = NEVER
         self._given: tuple[Digest, int] | None = None
         """The update that was last labelled for an aggregator, and that aggregator's epoch."""
-        self.leases = SiteLeases(env, self._follow_soon, ask_for_lease)
+        self.leases = SiteLeases(env, self._follow_soon, volunteer_here)
         self._length = RoundLength(env.job)
         self._round_seen_at = 0.0
 
@@ -282,8 +285,8 @@ class Participant:
 
     def _note(self, value: JobValue, now: float) -> None:
         if self._value is None or self._value.round != value.round:
-            self._failures, self._disk_pause_s = 0, DISK_PAUSE.first_s
-            self._round_seen_at = now
+            self._failures, self._passing_pause_s = 0, PASSING_PAUSE.first_s
+            self._round_seen_at, self._is_held_up = now, False
         if self.is_paused or value.is_between_rounds:  # no site trains yet, so this one will not be late
             self._round_seen_at = NEVER
         if self.is_paused:
@@ -353,10 +356,22 @@ class Participant:
             return True
         return self._awaiting is not None and self._context.is_arriving(self._awaiting)
 
-    def advanced(self, event: Advanced) -> None:
+    def advanced(self, event: Advanced, now: float) -> None:
         """Remember the trainer's progress, for an aggregator that waits for it."""
-        if self._training is not None and self._training[0] == event.round:
-            self.progress = event
+        if self._training is None or self._training[0] != event.round:
+            return
+        self.progress = event
+        if self._is_held_up and not event.is_fetching and self._value is not None:
+            self._come_back(self._value.aggregator, now)
+
+    def _come_back(self, aggregator: SiteId, now: float) -> None:
+        """Let the round wait for this site again. If the call is lost, its update counts if it is in time."""
+        self._is_held_up, self._withdrawn = False, None
+        self.trouble = self.trouble_summary = ""
+        if aggregator == self._me:
+            self._volunteer_here(now)
+        else:
+            self._outbox.ask(aggregator, Volunteer(self._job.id), OFFER_TIMEOUT_S, lambda _reply, _now: None)
 
     def trained(self, event: Trained, now: float) -> None:
         """Make the update durable, then offer it."""
@@ -453,7 +468,7 @@ class Participant:
             has_code_failed = event.cause == "code"
             # Data that were readable in an earlier round may come back.
             self._is_final = has_code_failed or (event.cause == "site" and value.round == 0)
-            is_last = event.is_final or has_code_failed or event.summary == DISK_FULL
+            is_last = event.is_final or has_code_failed or event.summary in PASSING
             self._failures = ATTEMPTS_MAX if is_last else self._failures + 1
             self._data = event.data or self._data
             self._summary = event.summary or "the attempt failed"
@@ -464,9 +479,10 @@ class Participant:
             if self._failures < ATTEMPTS_MAX:
                 self._again_at = now + Backoff(RETRY.first_s).pause_s(self._failures)
                 return
-            if event.summary == DISK_FULL:
-                self._again_at = now + self._disk_pause_s
-                self._disk_pause_s = DISK_PAUSE.next_s(self._disk_pause_s)
+            self._is_held_up = event.summary in PASSING
+            if self._is_held_up:
+                self._again_at = now + self._passing_pause_s
+                self._passing_pause_s = PASSING_PAUSE.next_s(self._passing_pause_s)
         self.follow(value, now)
 
     def _give_up(self, value: JobValue, now: float) -> None:
@@ -474,7 +490,7 @@ class Participant:
         key = (value.epoch, value.round)
         if self._withdrawn == key or self._is_withdrawing:
             return
-        self._activity = f"gave up: {self._summary}"[:400]
+        self._activity = f"{'waiting' if self._summary in PASSING else 'gave up'}: {self._summary}"[:400]
         message = Withdraw(self._job.id, value.epoch, value.round + 1, self._summary[:400], self._is_final, self._data)
         if value.aggregator == self._me:
             self._withdrawn = key
@@ -522,7 +538,7 @@ class Participant:
             self.leases.rest()
         if now >= self._again_at:
             self._again_at = NEVER
-            if self._summary == DISK_FULL:
+            if self._summary in PASSING:
                 self.forget_failures()
             if self._value is not None:
                 self.follow(self._value, now)

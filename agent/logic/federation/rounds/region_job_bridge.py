@@ -319,7 +319,7 @@ class RegionDelegate:
     def trained(self, event: Trained, now: float) -> None:
         """Do nothing: the region's machine trains."""
 
-    def advanced(self, event: Advanced) -> None:
+    def advanced(self, event: Advanced, now: float) -> None:
         """Do nothing: the region's machine trains."""
 
     def attempt_ended(self, event: AttemptEnded, now: float) -> None:

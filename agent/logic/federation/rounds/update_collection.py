@@ -19,6 +19,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.link_limits import TRANSFER_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER
+from agent.logic.bundles.error_summary import PASSING
 from agent.logic.federation.rounds.data_comparison import DataComparison
 from agent.logic.federation.rounds.deadline import (
     ASK_EVERY_S,
@@ -111,6 +112,11 @@ class CohortMember:
     def has_given_up(self) -> bool:
         """Whether it has withdrawn, or has had to leave the job for good."""
         return self.state == "withdrawn" or self.reason == FORGOTTEN_SUMS
+
+    @property
+    def is_held_up(self) -> bool:
+        """Whether it has withdrawn only for a while, and tries again by itself."""
+        return self.state == "withdrawn" and self.reason in PASSING
 
     @property
     def blobs(self) -> tuple[Digest, ...]:
@@ -216,13 +222,12 @@ class Cohort:
 
     def _enter(self, site: SiteId, now: float) -> CohortMember:
         """Note what is known of a site without asking it; it is ``invited`` if it has to be asked."""
-        if self._job.is_protected and self._context.is_older(site):
-            entry = CohortMember("out", site, reason="its Atoll is too old for this job; upgrade it")
+        if self._context.is_outside(self._job, site):
+            entry = CohortMember("out", site, reason="its jurisdiction is not allowed")
         elif self._context.is_too_large(self._job, site):
             entry = CohortMember("out", site, reason="its Atoll is too old for parameters of over 8 GiB; upgrade it")
-        elif not self._context.may_hold(self._job, site):
-            or_older = ", or its Atoll is too old for this job" if self._job.repeat or self._job.is_split else ""
-            entry = CohortMember("out", site, reason=f"its jurisdiction is not allowed{or_older}")
+        elif (self._job.is_protected and self._context.is_older(site)) or not self._context.may_hold(self._job, site):
+            entry = CohortMember("out", site, reason="its Atoll is too old for this job; upgrade it")
         elif site == self._me:
             reason = self._context.refusal(self._job)
             awaits_approval = bool(reason) and self._context.awaits_approval(self._job)
@@ -303,12 +308,12 @@ class Cohort:
         return self._seats is not None or (bool(self.without_samples) and site not in self.without_samples)
 
     def volunteered(self, site: SiteId, now: float, notify: Callable[[SiteId], None]) -> bool:
-        """Forget that ``site`` has declined; False if an earlier answer of it may still be on its way."""
+        """Forget that ``site`` has declined or was held up; False if an earlier answer may still be on its way."""
         entry = self.entries.get(site)
         if entry is not None and entry.state == "invited":
             return False
         self._declined.pop(site, None)
-        if entry is not None and entry.state == "out":
+        if entry is not None and (entry.state == "out" or entry.is_held_up):
             del self.entries[site]
         elif entry is not None and entry.state == "training" and self._seats:
             self._ask_again(entry, now, notify)  # its new process does not know of its seat
@@ -679,7 +684,7 @@ class Cohort:
         time-out, unless they have been too late twice in a row.
         """
         open_s = now - self.opened_at
-        slow = [place for place in status.open if self._is_held_up(self.entries[place], open_s)]
+        slow = [place for place in status.open if self._is_in_transfer(self.entries[place], open_s)]
         if len(slow) >= len(status.fetched) or self._count_samples(slow) > self._count_samples(status.fetched):
             return open_s < WAIT_S_MAX
         return self._is_in_time(open_s) and not all(map(self._paces.is_given_up, slow))
@@ -702,7 +707,7 @@ class Cohort:
     def _is_in_time(self, open_s: float) -> bool:
         return open_s - self._job.round_seconds < self._fastest_s + timeout_s(self._job, self._fastest_s)
 
-    def _is_held_up(self, entry: CohortMember, open_s: float) -> bool:
+    def _is_in_transfer(self, entry: CohortMember, open_s: float) -> bool:
         """Whether the site's update is arriving, or it has not had the usual time since it got the parameters."""
         if self._is_arriving(entry):
             return True
@@ -733,7 +738,7 @@ class Cohort:
             case "offered":
                 return f"{after}: its update was offered, but had not arrived"
             case "training" if not entry.region and entry.site not in self._context.alive():
-                return "it went offline"
+                return "it went offline or was drained"
             case "training":
                 known = self.training_progress.of(place)
                 far = "" if known is None else f" ({known.done:.0%} of {known.samples} samples)"

@@ -88,6 +88,10 @@ class JobContext(Signer, Protocol):
         """Whether the job's residency label lets its parameters and updates go to ``site``."""
         ...
 
+    def is_outside(self, job: Job, site: SiteId) -> bool:
+        """Whether the jurisdiction of ``site`` is not known to be within the job's residency."""
+        ...
+
     def is_too_large(self, job: Job, site: SiteId) -> bool:
         """Whether the job's parameters are known here to be more than the site's release can read."""
         ...

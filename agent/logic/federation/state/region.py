@@ -143,6 +143,10 @@ class RegionContext:
         """Whether ``site`` is in the region and the residency of the whole job allows it."""
         return self._is_within(site) and self._around.may_hold(self._whole, site)
 
+    def is_outside(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
+        """As for the whole job; sites of other regions are outside too."""
+        return not self._is_within(site) or self._around.is_outside(self._whole, site)
+
     def is_too_large(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
         """See ``JobContext``."""
         return self._around.is_too_large(self._whole, site)

@@ -85,6 +85,7 @@ class Site:
             find=self._find,
             region=lambda _job: None,
             may_hold=lambda _job, site: site not in self.outlaws,
+            is_outside=lambda _job, site: site in self.outlaws,
             substitute=lambda _job, members, _gone: next((site for site in SITES if site not in members), None),
         )
         site = SimpleNamespace(

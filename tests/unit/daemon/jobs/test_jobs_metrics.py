@@ -116,12 +116,13 @@ def test_what_a_round_has_made_is_judged_at_the_start_of_the_next() -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "left_s"), [({}, 90.0), ({"is_paused": True}, None), ({"is_cancelled": True}, None)]
+    ("change", "vacant_s", "left_s"),
+    [({}, None, 90.0), ({}, 8.0, None), ({"is_paused": True}, None, None), ({"is_cancelled": True}, None, None)],
 )
-def test_only_a_job_that_goes_on_has_time_left(change: dict[str, bool], left_s: float | None) -> None:
+def test_only_a_job_that_goes_on_has_time_left(change: dict[str, bool], vacant_s, left_s: float | None) -> None:
     running = machine("")
     running.job = replace(running.job, **change)
-    running.is_over = False
+    running.is_over, running.vacant_s = False, lambda _: vacant_s
     running.participant = SimpleNamespace(progress=None)
     running.time_left = SimpleNamespace(left_s=lambda *_: 90.0)
     assert underway(running, SimpleNamespace(region=lambda _: None), 0.0)["left_s"] == left_s

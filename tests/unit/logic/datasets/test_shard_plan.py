@@ -2,7 +2,7 @@ from random import Random
 
 import pytest
 
-from agent.foundation.errors import StoreFault
+from agent.foundation.errors import Busy, StoreFault
 from agent.logic.datasets.shard_plan import EARLY_FETCHES_MAX, ShardPlan
 
 SHARDS = [bytes([number]) * 32 for number in range(40)]
@@ -39,6 +39,15 @@ def test_a_full_disk_empties_the_cache_but_not_a_copy_or_what_is_in_use():
     plan = plan_of(copied=[A], spared=[B])
     plan.use([C], 1000)
     assert plan.decide({A, B, C, D}, [], 1000, 0.0, needs_room=True).evict == (D,)
+
+
+def test_a_round_that_would_fit_alone_has_to_wait_for_the_others():
+    plan = plan_of()
+    plan.use([A, B], 25)
+    with pytest.raises(Busy):
+        plan.use([C], 25)
+    plan.release([A, B], 0.0)
+    plan.use([C], 25)
 
 
 def test_a_round_that_does_not_fit_is_refused_unless_its_shards_are_a_copy():

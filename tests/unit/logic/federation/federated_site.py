@@ -142,6 +142,9 @@ class Around:
     def unix_s(self, now: float) -> float:
         return now
 
+    def is_outside(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002
+        return site in self.outlaws
+
     def is_too_large(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002
         return False
 

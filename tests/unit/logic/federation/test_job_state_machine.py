@@ -1,12 +1,15 @@
 from dataclasses import replace
 
+import pytest
+
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.bundles.error_summary import DISK_FULL
+from agent.logic.bundles.error_summary import DISK_FULL, PASSING
 from agent.logic.federation.job_state_machine import Restored
 from agent.logic.federation.rounds.aggregator_takeover import CANNOT_AGGREGATE, NOT_KNOWN, NOT_REACHED
 from agent.logic.federation.rounds.evaluation import SiteEvaluation, SiteEvaluations
 from agent.logic.federation.rounds.participant import Update
 from agent.logic.federation.state.events import (
+    Advanced,
     Aggregate,
     Ask,
     AttemptEnded,
@@ -234,20 +237,28 @@ def test_a_job_waits_for_a_full_disk_and_the_site_trains_again_by_itself() -> No
     assert (bench.machine.value.state, bench.machine.value.round) == ("running", 1)
 
 
-def test_a_job_fails_if_a_disk_that_it_needs_stays_full() -> None:
+@pytest.mark.parametrize("summary", PASSING)
+def test_a_job_outlasts_a_passing_condition_and_its_round_waits_for_the_site_again(summary: str) -> None:
     bench = alone()
-    fail_for(bench, 700, DISK_FULL)
-    assert bench.machine.value.reason.endswith("1 site gave up (its disk is full)")
+    fail_for(bench, 1500, summary)
+    bench.run_to(bench.now + 300.0)
+    bench.step(Advanced(1, 0.0, 0, is_guess=True, is_fetching=True))
+    assert bench.machine.aggregation.entries[ME].is_held_up
+    bench.step(Advanced(1, 0.1, 7))
+    assert bench.machine.aggregation.entries[ME].state == "training"
+    a_round(bench, 1)
+    assert (bench.machine.value.state, bench.machine.value.round) == ("running", 1)
 
 
-def test_an_aggregator_with_a_full_disk_does_not_end_the_job_without_its_model() -> None:
+@pytest.mark.parametrize("summary", PASSING)
+def test_an_aggregator_that_is_held_up_does_not_end_the_job_without_its_model(summary: str) -> None:
     held = value(aggregator=ME, state="exporting", round=3, contributions=contributions(3)[0])
     bench = Bench(job(publish="model"), restored=restored(held))
     bench.around.held.add(digest("p0"))
     bench.start()
     for _ in range(10):
         (export,) = of(bench.run_to(bench.now + 61.0), Export)
-        bench.step(WorkFailed(export.token, DISK_FULL))
+        bench.step(WorkFailed(export.token, summary))
     assert bench.machine.value.state == "exporting"
 
 
@@ -258,7 +269,7 @@ def test_a_site_that_has_given_up_and_then_becomes_the_aggregator_does_not_wait_
         bench.step(Paused(is_paused, 0))
     bench.run_to(100.0)
     assert bench.machine.value.epoch == 2
-    assert bench.machine.value.reason.endswith("1 site gave up (no such file)")
+    assert bench.machine.value.reason.endswith("gave up (no such file)")
 
 
 def test_a_failed_mean_is_tried_again_with_the_same_updates() -> None:

@@ -16,8 +16,9 @@ def test_the_usual_length_of_the_last_rounds_tells_how_long_the_others_take() ->
         left.moved(value(round=round_), at)
     assert left.left_s(10, 200.0) == 6 * 20.0
     assert left.left_s(10, 205.0) == 6 * 20.0 - 5.0
-    assert left.left_s(10, 500.0) == 5 * 20.0
-    assert left.left_s(5, 500.0) is None
+    assert left.left_s(10, 250.0) == 5 * 20.0
+    assert left.left_s(10, 500.0) is None, "the round waits for something"
+    assert left.left_s(5, 250.0) is None
     assert left.left_s(4, 205.0) is None
 
 

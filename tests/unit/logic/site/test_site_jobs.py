@@ -154,9 +154,9 @@ def test_an_open_job_wants_time_and_is_opened_once() -> None:
     assert JOBS_MAX >= 10_000
 
 
-def with_parameters(world: World, one: Node) -> JobMachine:
+def with_parameters(world: World, one: Node, **changes: object) -> JobMachine:
     """A job whose first parameters this site has made and committed."""
-    world.submit(one, a_job("j-1", one.site.me))
+    world.submit(one, replace(a_job("j-1", one.site.me), **changes))
     world.run(2)
     (machine,) = one.site.site_jobs.machines.values()
     assert machine.aggregation is not None
@@ -358,6 +358,18 @@ def test_a_data_set_is_closed_to_jobs_that_it_does_not_list(patterns, is_open):
     site = World().add().site
     site._job_context.settings = replace(site.settings, datasets={"d": patterns})
     assert ("data" in site.permissions(a_job("j-1", site.me))) == is_open
+
+
+def test_a_site_outside_the_residency_and_an_older_one_have_different_reasons(monkeypatch) -> None:
+    world = World()
+    hub, old, far = world.fleet("DE", "DE", "US")
+    monkeypatch.setattr(
+        "agent.logic.site.jobs.supports",
+        lambda record, capability: record.site != old.site.me or capability < Capability.SPLITS_JOBS,
+    )
+    entries = with_parameters(world, hub, residency=("DE",), round_steps=5).aggregation.entries
+    assert entries[old.site.me].reason == "its Atoll is too old for this job; upgrade it"
+    assert entries[far.site.me].reason == "its jurisdiction is not allowed"
 
 
 @pytest.mark.parametrize("is_large", [False, True])

@@ -19,6 +19,7 @@ const DOING = {
   withdrawn: ["bad", "gave up"],
   out: ["warning", "takes no part"],
   offline: ["bad", "offline"],
+  drained: ["warning", "drained"],
 };
 const OUTSTANDING = ["invited", "waiting", "queued", "training", "offering", "offered", "offline"];
 const RESULTS = { passed: "good", failed: "bad", not_measured: "warning" };
