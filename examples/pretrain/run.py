@@ -54,7 +54,8 @@ class Story:
         step(f"Three sites start. The trainer of {SLOW_SITE} will be halted for half of the time")
         first, *_ = [self.fleet.add(name, SETTINGS, tier="core") for name in FIRST_SITES]
         step("The corpus is shared, and the job is submitted")
-        first.atoll("dataset", "push", self.folder / "corpus", "--name", "corpus")
+        # corpus.py has shuffled the documents, and the logs are to name rows by their numbers in its files.
+        first.atoll("dataset", "push", self.folder / "corpus", "--name", "corpus", "--keep-order")
         say(f"{first.name}$ atoll job submit job.toml")
         self.job_id = first.json("job", "submit", self.folder / "job.toml")["id"]
         self.watcher = Client(first.config, quiet=True)

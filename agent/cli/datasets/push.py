@@ -47,8 +47,9 @@ def push(args: argparse.Namespace) -> int:
     with reporting_to(caller.reporter):
         sources = ShardCutter(args.path, options).sources  # before the agent is asked
         client = caller.client
-        earlier = find_current(read_versions(client, name), name)
-        residency = args.residency if args.residency is not None else earlier.residency if earlier else ()
+        versions = read_versions(client, name)
+        earlier = find_current(versions, name)
+        residency = args.residency if args.residency is not None else _inherit_residency(earlier, versions)
         check_can_publish(client, caller.signer, DATASET, residency)
         wish = read_wish(args, earlier, client)
         choose_holders(client, name, residency, wish)
@@ -80,6 +81,12 @@ def _choose_name(given: str | None, path: Path) -> str:
     return name
 
 
+def _inherit_residency(current: SharedDataset | None, versions: Sequence[SharedDataset]) -> tuple[str, ...]:
+    """A removed dataset passes its residency on too, as a model does, so that no push widens it unasked."""
+    last = current or max(versions, key=lambda version: (version.pushed_ms, version.name), default=None)
+    return last.residency if last else ()
+
+
 def _describe_sources(sources: Sources, caller: Caller) -> None:
     def list_names(files: Sequence[SourceFile]) -> str:
         return abridged([file.name for file in files], NAMES_SHOWN_MAX)
@@ -98,6 +105,7 @@ def _publish(
     """Upload and submit. This can be repeated at another site."""
     client = caller.client
     upload = ShardUpload(client, name, residency)
+    upload.check_residency()
     index = _upload(cutter, upload)
     encoded = encode_index(index)
     upload.store(digest := digest_of_data(encoded), encoded)
@@ -144,6 +152,8 @@ def _upload(cutter: ShardCutter, upload: ShardUpload) -> DatasetIndex:
         note(clean(f"atoll: {text}"))
     if len(cutter.notes) > NAMES_SHOWN_MAX:
         note(f"atoll: and {len(cutter.notes) - NAMES_SHOWN_MAX:,} more like these")
+    for warning in cutter.warn_of_rounding():
+        note(clean(f"atoll: WARNING: {warning}"))
     return index
 
 

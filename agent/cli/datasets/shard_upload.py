@@ -4,6 +4,7 @@ import time
 from contextlib import suppress
 from io import BytesIO
 from typing import Final
+from urllib.parse import urlencode
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.resumable_upload import send_in_pieces
@@ -26,6 +27,11 @@ class ShardUpload:
         self._digests: list[str] = []
         self._kept_at = time.monotonic()
         self.sent_bytes = 0
+
+    def check_residency(self) -> None:
+        """Raise ``OutsideResidency`` as ``store`` would. The first shard may be made only after hours of reading."""
+        path = f"/1/upload-room?{urlencode({'residency': ' '.join(self._residency)})}"
+        self._client.within_residency(lambda: self._client.post(path, {"sizes": []}))
 
     def store(self, digest: Digest, data: bytes) -> None:
         """Send a blob, or what the site lacks of it."""

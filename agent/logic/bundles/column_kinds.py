@@ -26,11 +26,12 @@ DIGITS, FRACTIONS, TIMES, CODES = "digits", "fractions", "times", "codes"
 SERIAL_DATES, SPELLINGS, OTHER_FILES = "serial dates", "spellings", "other files"
 DAMAGED_FILES: Final = "damaged files"
 THOUSANDS: Final = "thousands"
+ROUNDED: Final = "rounded"
+"""Found by the push of a shared dataset, which cannot compare all values as it must for ``DIGITS``."""
+_INTEGER_TYPES: Final = '"int64", or "text"; "float64" if it has empty cells'
 _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
-    DIGITS: (
-        "different whole numbers become equal, because they have too many digits",
-        '"int64", or "text"; "float64" if it has empty cells',
-    ),
+    DIGITS: ("different whole numbers become equal, because they have too many digits", _INTEGER_TYPES),
+    ROUNDED: ("whole numbers are rounded, because float32 keeps only seven digits", _INTEGER_TYPES),
     FRACTIONS: ("different numbers become equal, because float32 keeps only seven digits", '"float64"'),
     TIMES: ("different times become equal, because float32 has steps of three minutes", '"date"'),
     CODES: ("cells that differ only in zeros, as codes do, become one number", '"text"'),

@@ -76,7 +76,7 @@ def sites() -> Iterator[list[Daemon]]:
             (hub.folder / "corpus" / role / "0.jsonl").write_text("".join(f"{json.dumps(row)}\n" for row in records))
         with running(*every):
             start_together(*every)
-            hub.cli("dataset", "push", str(hub.folder / "corpus"), "--sites", "hub")
+            hub.cli("dataset", "push", str(hub.folder / "corpus"), "--sites", "hub", "--keep-order")
             yield every
 
 
@@ -111,7 +111,7 @@ def test_each_sample_counts_once_in_an_epoch_and_a_site_fetches_only_its_own_sha
     ] * 4
     assert (sites[0].folder / job / "model.onnx").exists()
 
-    index = ShardCutter(sites[0].folder / "corpus", ShardingOptions()).cut(lambda *_: None)
+    index = ShardCutter(sites[0].folder / "corpus", ShardingOptions(keep_order=True)).cut(lambda *_: None)
     for site, processes in zip(sites[1:], (1, 2, 1), strict=True):
         lines = re.findall(r"processes (\d) in (\S+) use (.*)", site.get(f"/1/jobs/{job}/log")["log"])
         assert {(int(count), "/pool/" in home) for count, home, _ in lines} == {(processes, site.name == "rack")}

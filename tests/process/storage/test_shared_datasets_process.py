@@ -128,7 +128,8 @@ def test_mistakes_are_explained_before_anything_is_published(sites, tokens):
     hub = sites["hub"]
     assert "it is outside DE" in push(hub, tokens, "--sites", "far", ok=False).stderr
     assert "it runs an older" in push(hub, tokens, "--sites", "old", ok=False).stderr
-    assert "push it at a site within" in push(sites["far"], tokens, *admin_key(sites), ok=False).stderr
+    unreadable = "dataset", "push", str(tokens), *admin_key(sites)  # without --dtype
+    assert "push it at a site within" in sites["far"].cli(*unreadable, ok=False).stderr, "before the files are read"
     assert not sites["far"].get("/1/blobs")["blobs"]
     for keys, expected in (
         ({"dataset": "shared:corpsu"}, "did you mean 'corpus'?"),
@@ -145,13 +146,14 @@ def test_a_push_that_meets_a_damaged_line_goes_on_after_it_is_mended(sites, tmp_
     hub, file = sites["hub"], lines(tmp_path, "notes.jsonl", 1500)
     good = file.read_text()
     file.write_text(good + '{"text": "cut')
-    assert "notes.jsonl line 1501 is not valid JSON" in hub.cli("dataset", "push", str(file), ok=False).stderr
+    refused = hub.cli("dataset", "push", str(file), "--keep-order", ok=False)
+    assert "notes.jsonl line 1501 is not valid JSON" in refused.stderr
     assert [row["name"] for row in hub.json("dataset", "list")["datasets"]] == ["corpus"]
     folder = hub.state_dir / "blobs/data"
     arrived = {row["digest"]: (folder / row["digest"]).stat().st_ino for row in shards_at(hub, "notes")}
     assert len(arrived) > 10
     file.write_text(good)
-    shown = Client(hub.config, quiet=True).push_dataset(file, copies=1)
+    shown = Client(hub.config, quiet=True).push_dataset(file, copies=1, keep_order=True)
     assert (shown["train_samples"], shown["val_samples"], shown["holders"]) == (1425, 75, ["hub"])
     assert arrived == {digest: (folder / digest).stat().st_ino for digest in arrived}
 
@@ -200,6 +202,16 @@ def test_a_holder_without_its_index_keeps_the_shards(sites, tmp_path):
     north.cli("dataset", "remove", "last", *admin_key(sites))
     wait_for(lambda: not shards_at(north, "last"), 30, "nothing names them")
     assert shards <= {*north.json("blobs", "collect")["removed"]}
+
+
+def test_a_push_after_a_removal_keeps_the_residency_and_warns_of_long_integers(sites, tmp_path):
+    hub, file = sites["hub"], tmp_path / "wagons.jsonl"
+    file.write_text('{"wagon": 318045671234}\n' * 2)
+    for words, expected in ((("--residency", "DE"), "DE"), ((), "DE"), (("--residency", "any"), "any jurisdiction")):
+        done = hub.cli("dataset", "push", str(file), "--sites", "hub", *words)
+        assert f" for {expected}: " in done.stdout
+        assert 'set types = { wagon = "int64" }' in done.stderr
+        hub.cli("dataset", "remove", "wagons")
 
 
 def test_a_publisher_pushes_her_own_names_from_a_laptop(sites, tmp_path):

@@ -1,5 +1,6 @@
 """Checks that all files of a dataset have the same columns, and finds the kind of each."""
 
+import struct
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -7,6 +8,9 @@ from typing import Final
 from agent.foundation.errors import UsageError
 from agent.logic.datasets.index import COLUMN_NAME_CHARS_MAX, COLUMNS_MAX, ColumnKind, DatasetColumn
 
+FLOAT32_EXACT_MAX: Final = 1 << 24
+"""float32 holds all integers up to this one."""
+_FLOAT32: Final = struct.Struct("f")
 _NUMERIC: Final = frozenset[ColumnKind]({"integer", "number", "boolean"})
 _WORDS: Final = {
     "integer": "a number",
@@ -26,6 +30,8 @@ class ColumnChecks:
         self._wanted = wanted
         self.kinds: dict[str, ColumnKind | None] = {}
         """None for a column that has had no value yet."""
+        self.rounded: set[str] = set()
+        """The columns with an integer that float32 does not hold."""
         self._first_places: dict[str, str] = {}
         self._rows = 0
         self._filled = Counter[str]()
@@ -50,6 +56,11 @@ class ColumnChecks:
                 why=f"its {name!r} is {_WORDS[kind]}, and in {self._first_places[name]} it is {_WORDS[known]}",
                 mend=f"give the column one type, or {_LEAVE_OUT}",
             )
+
+    def note_integer(self, name: str, value: int) -> None:
+        """Take an integer of a column. Those up to ``FLOAT32_EXACT_MAX`` may be left out."""
+        if name not in self.rounded and _FLOAT32.unpack(_FLOAT32.pack(value))[0] != value:
+            self.rounded.add(name)
 
     def _add(self, name: str, place: str) -> None:
         if len(self.kinds) == COLUMNS_MAX or len(name) > COLUMN_NAME_CHARS_MAX:

@@ -32,12 +32,13 @@ class ShardingOptions:
     columns: Sequence[str] = ()
     dtype: TokenType | None = None
     sequence: int | None = None
+    keep_order: bool = False
     holdout: float | None = None
     shard_bytes: int | None = None
 
 
 class Block(NamedTuple, Generic[Samples]):
-    """Consecutive samples of a file."""
+    """Some samples, at least one."""
 
     samples: Samples
     length: int
@@ -54,6 +55,8 @@ class SampleFormat(ABC, Generic[Samples]):
     options: ShardingOptions
     notes: list[str] = field(default_factory=list)
     """What the user should know."""
+    rounded_columns: list[str] = field(default_factory=list)
+    """The columns with an integer that float32 does not hold."""
 
     @abstractmethod
     def read(self, source: SourceFile, file: BufferedReader) -> Iterator[Block[Samples]]:
@@ -63,12 +66,20 @@ class SampleFormat(ABC, Generic[Samples]):
         """All files for training, or all for validation, have been read."""
 
     @abstractmethod
-    def cut(self, samples: Samples, start: int, stop: int) -> Samples:
+    def pick(self, samples: Samples, positions: Sequence[int]) -> Block[Samples]:
         """Return some of a block's samples, without keeping the others in memory."""
+
+    @abstractmethod
+    def merge(self, blocks: Sequence[Block[Samples]]) -> Block[Samples]:
+        """Return the samples of all blocks; raises ``UsageError`` if no layout can hold them all."""
 
     @abstractmethod
     def join(self, parts: Sequence[Samples]) -> bytes:
         """Return the contents of a shard."""
+
+    @abstractmethod
+    def read_shard(self, data: bytes) -> Iterator[Block[Samples]]:
+        """Yield the samples that ``join`` was given."""
 
     @abstractmethod
     def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:

@@ -12,7 +12,7 @@ from typing import Any, Final
 import orjson
 import zstandard
 
-from agent.drivers.datasets.sharding.column_checks import ColumnChecks
+from agent.drivers.datasets.sharding.column_checks import FLOAT32_EXACT_MAX, ColumnChecks
 from agent.drivers.datasets.sharding.format_interface import (
     BLOCK_BYTES,
     PASSAGE_CHARS,
@@ -58,11 +58,21 @@ class _LineFormat(SampleFormat[list[bytes]]):
     @abstractmethod
     def _encode_samples(self, name: str, file: BufferedReader) -> Iterator[bytes]: ...
 
-    def cut(self, samples: list[bytes], start: int, stop: int) -> list[bytes]:
-        return samples[start:stop]
+    def pick(self, samples: list[bytes], positions: Sequence[int]) -> Block[list[bytes]]:
+        return _as_block([samples[position] for position in positions])
+
+    def merge(self, blocks: Sequence[Block[list[bytes]]]) -> Block[list[bytes]]:
+        return _as_block([line for block in blocks for line in block.samples])
 
     def join(self, parts: Sequence[list[bytes]]) -> bytes:
         return zstandard.compress(b"\n".join(chain.from_iterable(parts)))
+
+    def read_shard(self, data: bytes) -> Iterator[Block[list[bytes]]]:
+        yield _as_block(zstandard.decompress(data).split(b"\n"))
+
+
+def _as_block(lines: list[bytes]) -> Block[list[bytes]]:
+    return Block(lines, len(lines), sum(map(len, lines)))
 
 
 class TextFormat(_LineFormat):
@@ -137,6 +147,8 @@ class JsonLinesFormat(_LineFormat):
                 kind = "number" if type(value) is int and value not in _INT64 else _KINDS.get(type(value))
                 if kind is None or kind != columns.kinds.get(key):
                     columns.note_kind(key, kind, place)
+                if kind == "integer" and abs(value) > FLOAT32_EXACT_MAX:
+                    columns.note_integer(key, value)
                 (filled if kind else nulls)[key] += 1
             rows += 1
             yield (text if text and not wanted else json.dumps(record, ensure_ascii=False)).encode()
@@ -144,6 +156,7 @@ class JsonLinesFormat(_LineFormat):
 
     def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:
         """See ``SampleFormat``."""
+        self.rounded_columns.extend(sorted(self._columns.rounded))
         self.notes.extend(self._columns.describe_gaps())
         return DatasetIndex("jsonl", shards, self._columns.list_columns())
 

@@ -1,7 +1,6 @@
 """Parquet files. A shard is one too, with one type for each kind of column."""
 
 import io
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Any, Final
@@ -12,6 +11,7 @@ from arro3.io import read_parquet, write_parquet
 from agent.drivers.datasets.bounded_file import BoundedFile
 from agent.drivers.datasets.sharding.column_checks import ColumnChecks
 from agent.drivers.datasets.sharding.format_interface import Block, SampleFormat
+from agent.drivers.datasets.sharding.parquet_schemas import give_one_schema
 from agent.drivers.datasets.sharding.source_files import SourceFile
 from agent.foundation.errors import UsageError
 from agent.logic.datasets.index import ColumnKind, DatasetIndex, Shard
@@ -29,14 +29,15 @@ class ParquetFormat(SampleFormat[Any]):
 
     def read(self, source: SourceFile, file: io.BufferedReader) -> Iterator[Block[Any]]:
         """See ``SampleFormat``."""
-        rows, filled = 0, Counter[str]()
+        rows = 0
         try:
             with BoundedFile(file.fileno(), closefd=False) as bounded:
                 for found in read_parquet(bounded, batch_size=BATCH_ROWS):
                     batch = self._convert(source.name, found)
-                    filled.update({name: batch.num_rows - batch[name].null_count for name in batch.column_names})
+                    filled = {name: batch.num_rows - batch[name].null_count for name in batch.column_names}
+                    self._columns.note_file(source.name, batch.num_rows, dict.fromkeys(filled, batch.num_rows), filled)
                     rows += batch.num_rows
-                    yield Block(batch, batch.num_rows, batch.nbytes, batch.schema)
+                    yield _as_block(batch)
         except (GeneratorExit, KeyboardInterrupt, MemoryError, UsageError):
             raise
         except BaseException as error:  # noqa: BLE001 - a panic in Rust is no Exception
@@ -45,7 +46,6 @@ class ParquetFormat(SampleFormat[Any]):
                 why=str(error),
                 mend="download or write the Parquet file again",
             ) from None
-        self._columns.note_file(source.name, rows, dict.fromkeys(filled, rows), filled)
 
     def _convert(self, file: str, batch: Any) -> Any:
         names, wanted = batch.column_names, self.options.columns
@@ -62,15 +62,23 @@ class ParquetFormat(SampleFormat[Any]):
             if kind is not None and converted.null_count > column.null_count:
                 mend = "store the column as text, or leave it out with --columns"
                 raise UsageError(f"{file} has a value in {name!r} that is out of range", mend=mend)
+            if kind == "integer" and name not in self._columns.rounded and not _fits_float32(converted):
+                self._columns.rounded.add(name)
             columns.append(converted)
             fields.append(Field(name, stored))
         return RecordBatch.from_arrays(columns, schema=Schema(fields))
 
-    def cut(self, samples: Any, start: int, stop: int) -> Any:
+    def pick(self, samples: Any, positions: Sequence[int]) -> Block[Any]:
         """See ``SampleFormat``."""
-        if stop - start == samples.num_rows:
-            return samples
-        return samples.take(Array([*range(start, stop)], DataType.int64()))
+        return _as_block(samples.take(Array([*positions], DataType.int64())))
+
+    def merge(self, blocks: Sequence[Block[Any]]) -> Block[Any]:
+        """See ``SampleFormat``."""
+        batches = [block.samples for block in blocks]
+        if any(block.layout != blocks[0].layout for block in blocks):
+            batches = give_one_schema(batches)
+        (merged,) = Table.from_batches(batches).combine_chunks().to_batches()
+        return _as_block(merged)
 
     def join(self, parts: Sequence[Any]) -> bytes:
         """See ``SampleFormat``."""
@@ -78,10 +86,23 @@ class ParquetFormat(SampleFormat[Any]):
         write_parquet(Table.from_batches(parts), file, compression="zstd(3)")
         return file.getvalue()
 
+    def read_shard(self, data: bytes) -> Iterator[Block[Any]]:
+        """See ``SampleFormat``."""
+        return map(_as_block, read_parquet(io.BytesIO(data)))
+
     def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:
         """See ``SampleFormat``."""
+        self.rounded_columns.extend(sorted(self._columns.rounded))
         self.notes.extend(self._columns.describe_gaps())
         return DatasetIndex("parquet", shards, self._columns.list_columns())
+
+
+def _as_block(batch: Any) -> Block[Any]:
+    return Block(batch, batch.num_rows, batch.nbytes, batch.schema)
+
+
+def _fits_float32(integers: Any) -> bool:
+    return bool(integers.cast(DataType.float32()).cast(DataType.int64()) == integers.cast(DataType.int64()))
 
 
 def _find_kind(found: Any) -> tuple[ColumnKind | None, Any]:

@@ -1,25 +1,31 @@
-"""Cuts large files and joins small ones into shards, holding only one shard of each role in memory.
+"""Turns files into shards of about equal size, in bounded memory.
 
-The same files and options always give the same shards, so a push that is repeated sends only what the site lacks.
+A trainer reads one shard at a time, and a job is evaluated on a few, so the samples of each role are mixed over all of
+its shards. The same files and options always give the same shards, so a push that is repeated sends only what the
+site lacks.
 """
 
 import os
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
 from agent.drivers.datasets.sharding.format_interface import Block, SampleFormat, ShardingOptions
 from agent.drivers.datasets.sharding.line_formats import JsonLinesFormat, TextFormat
+from agent.drivers.datasets.sharding.sample_mixing import SampleMixer
 from agent.drivers.datasets.sharding.source_files import SourceFile, Sources, find_sources, unreadable
 from agent.drivers.datasets.sharding.text_lines import refuse_lfs_pointer
 from agent.drivers.datasets.sharding.token_format import TokenFormat
 from agent.drivers.system.extras import require
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest
+from agent.logic.bundles.column_kinds import NUMBERS, ROUNDED, caveat_warnings, column_name
 from agent.logic.datasets.index import SHARD_BYTES_MAX, SHARDS_MAX, DatasetIndex, Role, Shard
 from agent.logic.distribution.manifest import digest_of_data
+from agent.wire.data_report import ColumnInfo
 
 SHARDS: Final = 256
 """A dataset gets one to two times so many if their sizes allow it, so that few sites fetch the same one."""
@@ -42,6 +48,7 @@ _OPTIONS_OF_FORMATS: Final = {
 
 Store = Callable[[Digest, bytes], object]
 """Takes a shard's digest and contents."""
+_AddBlock = Callable[[Block[Any]], None]
 
 
 class ShardCutter:
@@ -62,7 +69,8 @@ class ShardCutter:
         """Read all files, give each shard to ``store``, and return the index.
 
         Raises:
-            UsageError: a file is damaged, or does not match the others; the text names the place.
+            UsageError: a file is damaged, or does not match the others; the text names the place. Or the disk has
+                no room to mix the samples.
         """
         sources = self.sources
         unpacked_bytes = sum(
@@ -72,16 +80,33 @@ class ShardCutter:
         shard_bytes = self._options.shard_bytes or _choose_shard_bytes(unpacked_bytes)
         train = _ShardWriter(self._format, "train", shard_bytes, store)
         val = _ShardWriter(self._format, "val", max(shard_bytes, VAL_SHARD_BYTES_MIN), store)
-        for block in self._read(sources.val):  # first, because it is small, and may well differ from the rest
-            val.add(block, 0, block.length)
         held_out = iter(()) if sources.val else _choose_held_out(self._options.holdout, unpacked_bytes)
-        _divide(self._read(sources.train), held_out, train, val)
+        with self._mixing(train) as add_train, self._mixing(val) as add_val:
+            for block in self._read(sources.val):  # first, because it is small, and may well differ from the rest
+                add_val(block)
+            _divide(self._format, self._read(sources.train), held_out, add_train, add_val)
         shards = (*train.finish(), *val.finish())
         if len(shards) > SHARDS_MAX:
             raise _too_many_shards()
         index = self._format.index(shards)
         _require_samples(index, sources)
         return index
+
+    def warn_of_rounding(self, typed: Iterable[str] = ()) -> Iterator[str]:
+        """Yield a warning if ``cut`` has met integers that a job would round, unless it names them in ``typed``."""
+        known = {column_name(name) for name in typed}
+        names = (name for name in self._format.rounded_columns if column_name(name) not in known)
+        return caveat_warnings(ColumnInfo(name, NUMBERS, ROUNDED) for name in names)
+
+    @contextmanager
+    def _mixing(self, writer: "_ShardWriter") -> Iterator[_AddBlock]:
+        """Yield what takes the samples for ``writer``. Unless they keep their order, it gets them at the end."""
+        if self._options.keep_order:
+            yield writer.add
+            return
+        with closing(SampleMixer(self._format, writer.role, writer.add)) as mixer:
+            yield mixer.add
+            mixer.finish()
 
     def _read(self, files: Sequence[SourceFile]) -> Iterator[Block[Any]]:
         for source in files:
@@ -111,14 +136,15 @@ class _ShardWriter:
 
     def __init__(self, format_: SampleFormat[Any], role: Role, shard_bytes: int, store: Store) -> None:
         self._format, self._shard_bytes, self._store = format_, shard_bytes, store
-        self._role: Role = role
+        self.role: Role = role
         self._shards: list[Shard] = []
         self._parts: list[Any] = []
         self._samples, self._bytes = 0, 0.0
         self._layout: object = None
 
-    def add(self, block: Block[Any], start: int, stop: int) -> None:
-        if start < stop and self._parts and block.layout != self._layout:
+    def add(self, block: Block[Any]) -> None:
+        start, stop = 0, block.length
+        if self._parts and block.layout != self._layout:
             self._flush()
         while start < stop:
             sample_bytes = max(block.bytes / block.length, 1.0)
@@ -127,7 +153,8 @@ class _ShardWriter:
                 self._flush()
                 continue
             end = min(stop, start + max(fitting, 1))
-            self._parts.append(self._format.cut(block.samples, start, end))
+            part = block if end - start == stop else self._format.pick(block.samples, range(start, end))
+            self._parts.append(part.samples)
             self._layout = block.layout
             self._samples += end - start
             self._bytes += (end - start) * sample_bytes
@@ -144,23 +171,33 @@ class _ShardWriter:
         data = self._format.join(self._parts)
         if max(len(data), self._bytes) > SHARD_BYTES_MAX:
             raise UsageError(f"a shard would have more than {SHARD_BYTES_MAX >> 20} MiB", mend="use smaller samples")
-        shard = Shard(digest_of_data(data), len(data), self._samples, self._role)
+        shard = Shard(digest_of_data(data), len(data), self._samples, self.role)
         self._parts, self._samples, self._bytes = [], 0, 0.0
         self._store(shard.digest, data)
         self._shards.append(shard)
 
 
-def _divide(blocks: Iterator[Block[Any]], held_out: Iterator[int], train: _ShardWriter, val: _ShardWriter) -> None:
-    """``held_out``: the numbers of the samples for ``val``, ascending."""
+def _divide(
+    format_: SampleFormat[Any],
+    blocks: Iterator[Block[Any]],
+    held_out: Iterator[int],
+    add_train: _AddBlock,
+    add_val: _AddBlock,
+) -> None:
+    """``held_out``: the numbers of the samples for validation, ascending."""
     first, chosen = 0, next(held_out, None)
     for block in blocks:
-        start = 0
-        while chosen is not None and (at := chosen - first) < block.length:
-            train.add(block, start, at)
-            val.add(block, at, at + 1)
-            start, chosen = at + 1, next(held_out, None)
-        train.add(block, start, block.length)
+        held = set()
+        while chosen is not None and chosen < first + block.length:
+            held.add(chosen - first)
+            chosen = next(held_out, None)
         first += block.length
+        if not held:
+            add_train(block)
+            continue
+        add_val(format_.pick(block.samples, sorted(held)))
+        if others := [position for position in range(block.length) if position not in held]:
+            add_train(format_.pick(block.samples, others))
 
 
 def _choose_held_out(share: float | None, unpacked_bytes: int) -> Iterator[int]:

@@ -68,24 +68,35 @@ class TokenFormat(SampleFormat[bytes]):
             whole = len(tokens) - len(tokens) % sample_bytes
             self._rest = tokens[whole:]
             if whole:
-                yield Block(tokens[:whole], whole // sample_bytes, whole)
+                yield self._as_block(tokens[:whole])
 
     def end_role(self) -> None:
         """Drop the tokens that fill no sample, so that none for validation is ever trained on."""
         self._rest = b""
 
-    def cut(self, samples: bytes, start: int, stop: int) -> bytes:
+    def pick(self, samples: bytes, positions: Sequence[int]) -> Block[bytes]:
         """See ``SampleFormat``."""
-        sample_bytes = self._sequence * self._width
-        return samples[start * sample_bytes : stop * sample_bytes]
+        size = self._sequence * self._width
+        return self._as_block(b"".join([samples[position * size : (position + 1) * size] for position in positions]))
+
+    def merge(self, blocks: Sequence[Block[bytes]]) -> Block[bytes]:
+        """See ``SampleFormat``."""
+        return self._as_block(b"".join(block.samples for block in blocks))
 
     def join(self, parts: Sequence[bytes]) -> bytes:
         """See ``SampleFormat``."""
         return b"".join(parts)
 
+    def read_shard(self, data: bytes) -> Iterator[Block[bytes]]:
+        """See ``SampleFormat``."""
+        yield self._as_block(data)
+
     def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:
         """See ``SampleFormat``."""
         return DatasetIndex("tokens", shards, (), self._sequence, 2 if self._width == 2 else 4)  # noqa: PLR2004 - 16 bits
+
+    def _as_block(self, tokens: bytes) -> Block[bytes]:
+        return Block(tokens, len(tokens) // (self._sequence * self._width), len(tokens))
 
     def _read_header(self, source: SourceFile, file: BufferedReader) -> _Array:
         given, name = self.options.dtype, source.name

@@ -3,6 +3,8 @@
 import gzip
 import json
 import math
+import os
+import resource
 import struct
 import tracemalloc
 from datetime import date
@@ -16,6 +18,7 @@ import pytest
 import torch
 import zstandard
 
+from agent.drivers.datasets.sharding import sample_mixing
 from agent.drivers.datasets.sharding.format_interface import ShardingOptions
 from agent.drivers.datasets.sharding.shard_cutting import ShardCutter, write_shards
 from agent.foundation.errors import UsageError
@@ -42,8 +45,9 @@ def write(folder: Path, files: dict) -> Path:
     return folder
 
 
-def cut(path: Path, **options):
+def cut(path: Path, *, keep_order=True, **options):
     """Return the index, and the rows for training and for validation."""
+    options["keep_order"] = keep_order
     (folder := path.parent / "shards").mkdir(exist_ok=True)
     index = decode_index(encode_index(write_shards(path, ShardingOptions(**options), folder)))
     rows = {"train": [], "val": []}
@@ -157,17 +161,115 @@ def test_large_files_are_cut_and_small_ones_joined(data):
     assert [index.shards[place].samples for place in index.places("train")] == [127] * 9 + [24]
 
 
-def test_memory_does_not_grow_with_the_file(data):
+@pytest.mark.parametrize("keep_order", [True, False])
+def test_memory_does_not_grow_with_the_file(data, keep_order, monkeypatch):
+    monkeypatch.setattr(sample_mixing, "MEMORY_BYTES", 6 << 20)
     with (data / "a.bin").open("wb") as file:
         file.truncate(300 << 20)
-    cutter = ShardCutter(data, ShardingOptions(dtype="uint16", sequence=1024))
+    cutter = ShardCutter(data, ShardingOptions(dtype="uint16", sequence=1024, keep_order=keep_order))
     tracemalloc.start()
     index = cutter.cut(lambda *_: None)
     _, peak_bytes = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    assert peak_bytes < 16 << 20
+    assert peak_bytes < (16 if keep_order else 32) << 20
     assert index.bytes == cutter.read_bytes == 300 << 20
     assert 256 <= len(index.shards) <= 512
+
+
+# --- mixing --------------------------------------------------------------------------------------
+def numbers_in(rows) -> list[int]:
+    return [int(np.ravel([*row.values()])[0]) for row in rows]
+
+
+@pytest.fixture
+def little_memory(monkeypatch, tmp_path) -> Path:
+    """Have a few thousand samples dealt into buckets several times; return the folder of these."""
+    monkeypatch.setattr(sample_mixing, "MEMORY_BYTES", 40_000)
+    monkeypatch.setattr(sample_mixing, "BUCKETS", 4)
+    (folder := tmp_path / "buckets").mkdir()
+    monkeypatch.setenv("TMPDIR", str(folder))
+    return folder
+
+
+def open_files_in(folder: Path) -> list[Path]:
+    return [path for path in Path("/proc/self/fd").iterdir() if os.path.realpath(path).startswith(str(folder))]
+
+
+def write_groups(folder: Path, suffix: str) -> dict:
+    """Write six files of 1,000 consecutive numbers, and return the options for them."""
+    write(folder, {f"{at}.{suffix}": WRITERS[suffix](range(at * 1000, at * 1000 + 1000)) for at in range(6)})
+    return {"sample": "line"} if suffix == "txt" else {}
+
+
+@pytest.mark.parametrize("suffix", ["jsonl", "parquet", "txt", "npy"])
+@pytest.mark.parametrize("fits", [True, False])
+def test_each_shard_has_samples_of_all_files(data, suffix, fits, request):
+    if not fits:
+        request.getfixturevalue("little_memory")
+    options = write_groups(data, suffix) | {"shard_bytes": 4000}
+    index, train, val = cut(data, keep_order=False, **options)
+    _, ordered_train, ordered_val = cut(data, **options)
+    assert index == cut(data, keep_order=False, **options)[0]
+    for mixed, ordered in ((numbers_in(train), ordered_train), (numbers_in(val), ordered_val)):
+        assert sorted(mixed) == numbers_in(ordered)
+        assert all(len({number // 1000 for number in part}) == 6 for part in np.split(np.array(mixed), 5))
+        assert np.mean(np.diff(mixed) > 0) == pytest.approx(0.5, abs=0.06)
+    for place in index.places("train")[:-1]:
+        first, count = index.first_sample_ids()[place], index.shards[place].samples
+        assert len({number // 1000 for number in numbers_in(train[first : first + count])}) == 6
+
+
+@pytest.mark.usefixtures("little_memory")
+def test_the_order_is_the_same_on_every_machine(data):
+    write_groups(data, "npy")
+    assert numbers_in(cut(data, keep_order=False)[1][:4]) == [2926, 4104, 1733, 2179]
+
+
+def test_buckets_are_private_and_end_with_an_interrupted_push(data, little_memory):
+    def interrupt(*_):
+        assert {path.stat().st_mode & 0o777 for path in open_files_in(little_memory)} == {0o600}
+        assert not [*little_memory.iterdir()]
+        raise KeyboardInterrupt
+
+    write_groups(data, "jsonl")
+    with pytest.raises(KeyboardInterrupt):
+        ShardCutter(data, ShardingOptions(shard_bytes=4000)).cut(interrupt)
+    assert not open_files_in(little_memory)
+
+
+def test_a_disk_without_room_for_mixing_is_named_with_the_remedy(data, little_memory, monkeypatch):
+    write_groups(data, "npy")
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (1000, limits[1]))
+    try:
+        failed_write = refusal(data, keep_order=False)
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    monkeypatch.setattr(sample_mixing, "FREE_BYTES_MIN", 1 << 60)
+    for text in (failed_write, refusal(data, keep_order=False)):
+        assert f"cannot mix the samples in {little_memory}" in text
+        assert "--keep-order" in text
+    assert not open_files_in(little_memory)
+    assert len(cut(data, keep_order=True)[1]) == 5700
+
+
+@pytest.mark.usefixtures("little_memory")
+def test_parquet_files_of_different_schemas_are_mixed(data):
+    rows = [
+        {"n": 0, "x": 1, "note": None, "chat": [], "ids": [1]},
+        {"x": 0.5, "n": 1, "note": "a", "chat": [{"role": "user", "name": None}], "ids": [0.5]},
+        {"n": 2, "x": True, "note": "b", "chat": [{"role": "tool", "name": "c"}], "ids": None},
+    ]
+    files = {f"train-{row['n']}.parquet": pa.Table.from_pylist([row] * 400) for row in rows}
+    write(data, files | {"val.parquet": files["train-1.parquet"]})
+    index, train, _ = cut(data, keep_order=False)
+    assert len(index.places("train")) <= 3
+    assert {row["n"] for row in train[:30]} == {0, 1, 2}
+    assert sorted(train, key=lambda row: row["n"]) == [
+        row | {"note": row["note"] or ""} for row in rows for _ in range(400)
+    ]
+    write(data, {"train-3.parquet": pa.Table.from_pylist([rows[1] | {"chat": [{"from": "a", "name": "b"}]}] * 400)})
+    assert "column 'chat' have different types or keys" in refusal(data, keep_order=False)
 
 
 # --- text ----------------------------------------------------------------------------------------
@@ -233,7 +335,21 @@ def test_a_column_has_one_type_in_all_shards(data):
     assert cutter.notes == [f"{name!r} has no value in 2 of the 4 rows" for name in ("gap", "note")]
 
 
-def test_parquet_files_may_differ_in_how_they_store_a_column(data):
+@pytest.mark.parametrize("suffix", ["jsonl", "parquet"])
+def test_integers_that_float32_would_round_cause_a_warning(data, suffix):
+    rows = [
+        {"Wagon": 1, "debt": None, "small": 2**24, "even": 2**40, "x": 0.1},
+        {"Wagon": 2**63 - 1, "debt": -(2**24) - 1, "small": None, "even": -(2**63), "x": 0.2},
+    ]
+    write(data, {f"a.{suffix}": jsonl(rows) if suffix == "jsonl" else pa.Table.from_pylist(rows)})
+    (cutter := ShardCutter(data, ShardingOptions())).cut(lambda *_: None)
+    (warning,) = cutter.warn_of_rounding()
+    assert warning.startswith("columns 'Wagon', 'debt': whole numbers are rounded")
+    assert not [*cutter.warn_of_rounding(["wagon", "debt"])]
+
+
+@pytest.mark.parametrize("keep_order", [True, False])
+def test_parquet_files_may_differ_in_how_they_store_a_column(data, keep_order):
     def table(numbers, integers, text, lists):
         columns = {
             "id": pa.array(numbers, integers),
@@ -250,7 +366,9 @@ def test_parquet_files_may_differ_in_how_they_store_a_column(data):
         "train-1.parquet": table(range(700, 900), pa.uint64(), lambda texts: texts, pa.large_list(pa.int64())),
         "validation.parquet": table(range(5), pa.int64(), lambda texts: texts, pa.list_(pa.int8(), 2)),
     }
-    index, train, val = cut(write(data, tables), shard_bytes=20_000)
+    index, train, val = cut(write(data, tables), shard_bytes=20_000, keep_order=keep_order)
+    if not keep_order:
+        train, val = (sorted(rows, key=lambda row: row["id"]) for rows in (train, val))
     assert train + val == [row | {"day": "2024-02-01"} for found in tables.values() for row in found.to_pylist()]
     assert len(index.shards) > 4
 
