@@ -9,10 +9,10 @@ import transformers
 from tests.unit.workers.tiny_generators import SIZES, add_tokenizer
 
 
-def tiny_base(folder: Path, kind: str, dtype=torch.float32, max_shard_size="1GB") -> Path:
+def tiny_base(folder: Path, kind: str, dtype=torch.float32, max_shard_size="1GB", **other_sizes) -> Path:
     """``llama``: a generator with tied embeddings; ``bert``: a classifier for two other classes."""
     torch.manual_seed(1)
-    sizes = SIZES | {"num_hidden_layers": 1, "initializer_range": 0.1}
+    sizes = SIZES | {"num_hidden_layers": 1, "initializer_range": 0.1} | other_sizes
     if kind == "llama":
         model = transformers.LlamaForCausalLM(transformers.LlamaConfig(**sizes, tie_word_embeddings=True))
     else:

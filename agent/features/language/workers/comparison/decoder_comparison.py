@@ -93,6 +93,11 @@ def compare_prompts(notes: Mapping[str, str], original: Any) -> None:
             )
 
 
+def count_compared_tokens(notes: dict[str, str]) -> int:
+    """Return ``TOKENS``, or the converted model's positions if they are fewer."""
+    return min(TOKENS, read_limits(notes).context)
+
+
 def compare_decoder(order: ComparisonRequest) -> str:
     """Return how well the tokens and scores agree.
 
@@ -102,7 +107,7 @@ def compare_decoder(order: ComparisonRequest) -> str:
     """
     notes = order.notes
     compare_prompts(notes, AutoTokenizer.from_pretrained(order.source, **SAFELY))
-    tokens = Tokenizer.from_str(notes[PREFIX + "tokenizer"]).encode(TEXT).ids[:TOKENS]
+    tokens = Tokenizer.from_str(notes[PREFIX + "tokenizer"]).encode(TEXT).ids[: count_compared_tokens(notes)]
     original, alike = original_scores(order, tokens)
     graph = Path(order.graph)
     with graph.with_name(DATA).open("rb") as data:

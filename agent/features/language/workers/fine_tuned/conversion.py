@@ -15,6 +15,7 @@ from agent.features.language.workers.comparison.conversion_findings import Wrong
 from agent.features.language.workers.comparison.decoder_comparison import compare_prompts
 from agent.features.language.workers.convert import decoder_export, tokenizer_export
 from agent.features.language.workers.convert.graph_writer import DATA
+from agent.features.language.workers.convert.weight_rounding import BLOCK
 from agent.foundation.errors import AtollError
 from agent.logic.serving.onnx.metadata_props import encoded_notes
 from agent.workers.training.hugging_face.fine_tuned import FineTuned
@@ -23,10 +24,17 @@ _ANY_SIZES = {"context_length": 1 << 16, "decoder": {"head_size": 64}}
 """For a trial of the tokenizer, which has no graph."""
 
 
+def choose_precision(config: Mapping[str, Any]) -> str:
+    """Return 8 bits, or 16 if the rows of some matrix cannot be divided into the blocks that 8 bits need."""
+    hidden, heads = config["hidden_size"], config["num_attention_heads"]
+    widths = hidden, config["intermediate_size"], heads * (config.get("head_dim") or hidden // heads)
+    return "fp16" if any(width % BLOCK for width in widths) else "int8"
+
+
 def convert_generator(merged: Path, converted: Path) -> tuple[bytes, Path]:
     """Return the graph with its notes, and the file of the weights."""
     with redirect_stdout(io.StringIO()):  # its progress
-        decoder_export.main(merged, converted)
+        decoder_export.main(merged, converted, choose_precision(_json(merged / "config.json")))
     graph = (converted / "model.onnx").read_bytes()
     notes = _make_notes(merged, converted, graph, _json(converted / "genai_config.json")["model"])
     return graph + encoded_notes(notes), converted / DATA

@@ -8,6 +8,7 @@ from torch import Tensor, nn
 
 from agent.features.language.workers.comparison import decoder_comparison as decoder
 from agent.features.language.workers.comparison.conversion_findings import ComparisonRequest, Wrong
+from agent.features.language.workers.fine_tuned.conversion import choose_precision
 from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.workers.training.hugging_face.fine_tuned import FineTuned
 from agent.workers.training.hugging_face.publishing import Evaluate, EvaluationEnded
@@ -24,12 +25,13 @@ def generates_alike(model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate
     except Wrong:
         return False
     tokens = [*_first_tokens(model, evaluate), *tokenizer(decoder.TEXT)["input_ids"]]
-    tokens = tokens[: decoder.TOKENS]
+    tokens = tokens[: decoder.count_compared_tokens(notes)]
     model.inner.set_attn_implementation("eager")  # the others ignore Gemma 2's bound
     with torch.no_grad():
         trained = model.model.eval().float().cpu()(input_ids=torch.tensor([tokens])).logits[0]
     merged = model.merge()
-    exact, rounded = decoder.scores_before_and_after_rounding(merged, ComparisonRequest("", "", notes), tokens)
+    request = ComparisonRequest("", "", notes, precision=choose_precision(merged.config.to_dict()))
+    exact, rounded = decoder.scores_before_and_after_rounding(merged, request, tokens)
     return (
         decoder.distance(exact, trained.numpy()) <= max(decoder.EXACT_MAX, model.error_max)
         and decoder.exact_distance(graph, weights, tokens, rounded) <= decoder.EXACT_MAX

@@ -212,6 +212,22 @@ def test_what_cannot_be_published_is_refused_before_training(sources) -> None:
             check_publishable(FineTuned(model, BUNDLE, source, ()), kind)
 
 
+@pytest.mark.parametrize("sizes", [{"max_position_embeddings": 64}, {"intermediate_size": 80}], ids=str)
+def test_a_generator_of_unusual_sizes_is_published(tmp_path, sizes) -> None:
+    base = tiny_base(tmp_path / "base", "llama", **sizes)
+
+    def fine_tuned(seed):
+        return FineTuned(trained(AutoModelForCausalLM.from_pretrained(base), seed), BUNDLE, tmp_path, ())
+
+    def evaluate(model):
+        return EvaluateReply((("score", float(logits(model).square().mean())),))
+
+    write_published(fine_tuned(3), "language", tmp_path / "file")
+    with (tmp_path / "file").open("rb") as file:
+        assert check_published(fine_tuned(3), "language", file.fileno(), evaluate).agrees
+        assert not check_published(fine_tuned(4), "language", file.fileno(), evaluate).agrees
+
+
 @pytest.mark.parametrize(("name", "kind"), [("llama", "language"), ("bert", "pipeline")])
 def test_a_site_confirms_only_the_file_of_its_own_model(sources, tmp_path, name, kind) -> None:
     def fine_tuned(seed, *variables):
