@@ -78,6 +78,10 @@ SCHEDULER_OUT_OF_STEP: Final = (
     "step a kept scheduler once for each batch, or tell run.keep its step, as in"
     " run.keep(name, make, step=run.round - 1)"
 )
+STEPS_UNKNOWN: Final = (
+    "run.steps is known only if rounds and round_steps set the job's length;"
+    " compute the schedule from run.progress instead"
+)
 RUN_WITH_EPSILON: Final = (
     "with epsilon, train cannot take run, because nothing that has seen the rows may outlive its round"
 )
@@ -206,6 +210,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
         OTHER_PARAMETERS,
         NEVER_CHANGED,
         SCHEDULER_OUT_OF_STEP,
+        STEPS_UNKNOWN,
         RUN_WITH_EPSILON,
         NOT_SCORES,
         NO_PREDICTION,

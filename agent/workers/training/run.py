@@ -6,7 +6,8 @@ from typing import Any, TypeVar
 import torch
 from torch import Tensor, nn
 
-from agent.logic.training.trainer_messages import Rank
+from agent.logic.training.code_report_filter import STEPS_UNKNOWN
+from agent.logic.training.trainer_messages import AttemptFailed, Rank
 from agent.workers.training.batch_forms import moved_to
 from agent.workers.training.kept_objects import KeptObjects
 from agent.workers.training.parallel_model import follow_parameters, parallelize
@@ -39,9 +40,11 @@ class Run:
         return self._current().rounds
 
     @property
-    def steps(self) -> int | None:
-        """The steps of the whole job; None if they are not known in advance."""
-        return self._current().steps
+    def steps(self) -> int:
+        """The steps of the whole job; raises ``AttemptFailed`` if they are not known in advance."""
+        if (steps := self._current().steps) is None:
+            raise AttemptFailed(STEPS_UNKNOWN, summary=STEPS_UNKNOWN, cause="code")
+        return steps
 
     @property
     def progress(self) -> float:

@@ -125,6 +125,12 @@ def train(model, data, run):
     assert site.seen == [(True, [3], [(70, 4 / 10), (71, 5 / 10)], 72, 10)]
 
 
+def test_a_schedule_for_steps_that_are_not_known_is_told_the_remedy(tmp_path):
+    code = ADAMW.replace("CosineAnnealingLR(optimizer, 12)", "OneCycleLR(optimizer, 0.1, total_steps=run.steps)")
+    with pytest.raises(AttemptFailed, match=r"from run\.progress"):
+        Site(tmp_path, f"EVERY = 1{code}", round_seconds=100.0).train(1, seconds=1.0)
+
+
 @pytest.mark.parametrize("fault", ["1 / 0", "model[0].bias.data.fill_(float('nan'))"])
 def test_a_failed_attempt_leaves_nothing_behind(tmp_path, fault):
     failing = f"EVERY = 1{ADAMW}    if seen[0] is None:\n        {fault}\n"
