@@ -4,19 +4,37 @@ PyAV keeps a converter for each thread. In the child, Python deletes the values 
 and the converter then waits for its own threads, which the child does not have.
 """
 
+import os
 import threading
+import weakref
 
 import av.video.frame
 
-_converters = []
+
+class _Holder:
+    """Lives as long as its thread. A converter itself takes no weak reference."""
+
+    def __init__(self, converter):
+        self.converter = converter
 
 
-class _KeptLocal(threading.local):
+_holders = weakref.WeakSet()
+_kept_for_child = []
+
+
+class _WatchedLocal(threading.local):
     def __setattr__(self, name, value):
-        _converters.append(value)
+        holder = _Holder(value)
+        _holders.add(holder)
+        super().__setattr__(f"holder_of_{name}", holder)
         super().__setattr__(name, value)
 
 
 def keep_converters() -> None:
-    """Keep every later converter until the process ends."""
-    av.video.frame._thread_local = _KeptLocal()
+    """Keep the converters of living threads in every later child, until it ends."""
+    av.video.frame._thread_local = _WatchedLocal()
+    os.register_at_fork(before=_keep, after_in_parent=_kept_for_child.pop)
+
+
+def _keep() -> None:
+    _kept_for_child.append([*_holders])

@@ -20,6 +20,13 @@ def test_progress_follows_the_expected_time_and_never_ends():
     assert shares[-1] < 1.0
 
 
+@pytest.fixture
+def any_threads(monkeypatch):
+    """For tests that watch this process, in which the libraries of earlier tests may have left many threads."""
+    monkeypatch.setattr(code_resource_monitor, "THREADS_MAX", 1 << 20)
+
+
+@pytest.mark.usefixtures("any_threads")
 def test_what_a_process_uses_is_read_and_compared(tmp_path):
     folder = tmp_path / "work"
     folder.mkdir()
@@ -85,6 +92,7 @@ def test_the_limit_of_threads_grows_with_cores_and_processes(processors, process
 @pytest.mark.parametrize(
     ("assured", "setting"), [("assured_memory_bytes", "memory_mib"), ("assured_disk_bytes", "disk_mib")]
 )
+@pytest.mark.usefixtures("any_threads")
 def test_more_than_is_assured_is_lent_only_while_the_machine_has_room(tmp_path, monkeypatch, assured, setting):
     (tmp_path / "file").write_bytes(bytes(1 << 20))
 
