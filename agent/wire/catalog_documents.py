@@ -300,6 +300,8 @@ PrivacyUnit = Literal["record", "shard", "site"]
 RobustRule = Literal["median", "trimmed"]
 """What a job file may name as its ``rule`` besides the mean; each is a file of ``agent.workers.aggregation.rules``."""
 UPDATE_BITS = (32, 8, 4)
+OVERLAP_MAX = 0.5
+"""A fifth of a round costs about 2 % of a language model's loss, and a whole round 10 %."""
 SUM_SITES_MAX = 64
 """Sites in one secure sum. Their shares grow with the square of this number: 148 kB for each site."""
 SHARDS_MAX = 256
@@ -521,6 +523,10 @@ class Job(Body):
     """The first parameters have a tied weight once, and all later ones follow them. Older trainers refuse those."""
     takes_run: bool = omitted(False)
     """Its code's ``train`` takes ``run``, which older sites cannot give it."""
+    result_bits: Literal[32, 8, 4] = omitted(32)
+    """Bits of each value in a round's mean change; see ``has_small_results``."""
+    overlap: Annotated[float, Range(0.0, OVERLAP_MAX)] = omitted(0.0)
+    """The share of its next round that a site may train before it has the result of the last one."""
 
     @property
     def shared_name(self) -> str:
@@ -534,9 +540,18 @@ class Job(Body):
 
     @property
     def is_split(self) -> bool:
-        """Whether it has a shared dataset, a length of rounds or ``run``; older sites know none (``SplitJob``)."""
+        """Whether it has a shared dataset, a length of rounds, ``run`` or a way to exchange that older sites lack.
+
+        They must not read it (``SplitJob``).
+        """
         has_length = self.round_steps or self.round_seconds or self.passes
-        return bool(self.shared_name or self.shared_data or has_length or self.takes_run)
+        has_new_exchange = self.has_small_results or self.overlap or (self.is_quantized and self.ranges > 1)
+        return bool(self.shared_name or self.shared_data or has_length or self.takes_run or has_new_exchange)
+
+    @property
+    def has_small_results(self) -> bool:
+        """Whether only a round's quantized mean change travels, from which each site computes the parameters."""
+        return self.result_bits != UPDATE_BITS[0]
 
     @property
     def is_causal_lm(self) -> bool:

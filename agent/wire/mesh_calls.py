@@ -68,6 +68,7 @@ from agent.wire.placement_messages import (
     ReplicaReply,
     ReplicaRequest,
 )
+from agent.wire.round_results import RoundResult
 from agent.wire.secure_sum_messages import (
     MaskedVector,
     MaskRequest,
@@ -337,8 +338,8 @@ class ReadReply(Struct):
 Parts = Annotated[tuple[BlobDigest, ...], AtMost(RANGES_MAX)]
 PEERS_MAX = 10
 """With the aggregator and the committee, as many sources as one fetch takes."""
-LEASES_TOLD_MAX = 3
-"""Those of a site's update, of its trainer, and for its next round."""
+LEASES_TOLD_MAX = 4
+"""Those of a site's update, of its trainer, and for its next two rounds."""
 
 
 class UpdateParts(Struct):
@@ -380,6 +381,8 @@ class Notice(Struct):
     """No invitation either: the aggregator of a standing job asks for the rows that would be new in this cycle."""
     lease: Lease | None = omitted(None)
     """The receiver's samples of the job's shared dataset; None if it has none yet."""
+    result: RoundResult | None = omitted(None)
+    """No invitation either: the open round will probably commit this, so the receiver can begin to apply it."""
 
 
 class NoticeReply(Struct):
@@ -557,6 +560,8 @@ class Keep(Struct):
     blobs: Annotated[tuple[BlobDigest, ...], AtMost(8)]
     is_probe: bool = omitted(False)
     """The last call has timed out: if the blobs are still arriving, say so at once (``Declined.is_arriving``)."""
+    result: RoundResult | None = omitted(None)
+    """The receiver can compute some of the blobs from this, instead of fetching them."""
 
 
 class Watch(Struct):

@@ -53,6 +53,10 @@ class Lease(Struct):
     """An update of the site for this round that cannot count, because another site has some of its samples."""
     passes: Annotated[float, Range(0.0, 1e12)] = 0.0
     """The passes over the dataset that all sites together are expected to make in this round."""
+    following: Spans = ()
+    """With ``Job.overlap``: the site's samples for the round after this one, which it begins early."""
+    evaluates: bool = True
+    """False: other sites evaluate the parameters that this round starts from."""
 
 
 class Work(Struct):

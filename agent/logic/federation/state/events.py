@@ -142,10 +142,7 @@ class Checked(Struct):
 
 
 class WorkDone(Struct):
-    """The result (stored as a blob) of Initialise, Aggregate, AggregateRange, Join or Export with this token.
-
-    Also that of AddMasked, JoinMasked and AddEnvelopes.
-    """
+    """The result (stored as a blob) of the ``Work`` or ``SumWork`` with this token."""
 
     token: int
     digest: Digest
@@ -416,6 +413,13 @@ class ForgetBlob(Struct):
     digest: Digest
 
 
+class NextRound(Struct):
+    """The fields of ``Train`` for the round after it."""
+
+    spans: tuple[Span, ...] = ()
+    quota: int = 0
+
+
 class Train(Struct):
     """Start an attempt: ``Trained`` or ``AttemptEnded`` follows."""
 
@@ -438,6 +442,14 @@ class Train(Struct):
     """``WorkTotals.passes`` when the round began."""
     passes_planned: float = 0.0
     """``Lease.passes``."""
+    evaluates: bool = True
+    """``Lease.evaluates``."""
+    then: NextRound | None = None
+    """With ``Job.overlap``: begin this as soon as the update is written, from the site's own parameters.
+
+    No event tells of that early attempt. If the job's next ``Train`` is for its round and its spans, that effect takes
+    it over: the attempt adds its steps to that ``base``, and goes on. Any other use of the trainer drops it.
+    """
 
 
 class ReadShardSizes(Struct):
@@ -497,7 +509,10 @@ class Initialise(Struct):
 
 
 class Aggregate(Struct):
-    """Average whole updates in proportion to their weights; each needs the same tensors as ``base``."""
+    """Average whole updates in proportion to their weights; each needs the same tensors as ``base``.
+
+    If the job ``has_small_results``, this makes the quantized mean change as one range for ``ApplyResult``.
+    """
 
     token: int
     job: Job
@@ -509,7 +524,10 @@ class Aggregate(Struct):
 
 
 class AggregateRange(Struct):
-    """Average one part of each update, without the outer optimizer."""
+    """Average one part of each update, without the outer optimizer.
+
+    If the job ``has_small_results`` and cuts its updates (``parts_of``), this makes a range for ``ApplyResult``.
+    """
 
     token: int
     job: Job
@@ -529,6 +547,21 @@ class Join(Struct):
     base: Digest
     ranges: tuple[Digest, ...]
     carried: Digest | None = None
+
+
+class ApplyResult(Struct):
+    """Compute a round's parameters, and the state of the outer optimizer, from its quantized mean change.
+
+    Every site gets the same bytes.
+    """
+
+    token: int
+    job: Job
+    round: int
+    base: Digest
+    ranges: tuple[Digest, ...]
+    carried: Digest | None = None
+    """As in ``Aggregate``."""
 
 
 class Export(Struct):
@@ -668,7 +701,7 @@ class Finished(Struct):
     """Evaluation of the last parameters."""
 
 
-Work = Initialise | Aggregate | AggregateRange | Join | Export
+Work = Initialise | Aggregate | AggregateRange | Join | ApplyResult | Export
 """Effects that end in ``WorkDone`` or ``WorkFailed``."""
 SumWork = AddMasked | JoinMasked | AddEnvelopes
 """Effects of a secure sum that end in ``WorkDone`` or ``WorkFailed``."""

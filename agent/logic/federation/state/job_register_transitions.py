@@ -29,6 +29,7 @@ from agent.wire.membership_records import Counter, Name, Site
 from agent.wire.mesh_calls import JobName, MetricCounts
 from agent.wire.mesh_calls import Metrics as SentMetrics
 from agent.wire.messagepack_codec import AtMost, omitted, pack, unpack
+from agent.wire.round_results import RoundResult
 from agent.wire.training_work import NO_WORK, Spans, Work, WorkTotals
 
 OPERATIONS_KEPT = 8
@@ -406,6 +407,8 @@ class Contributions(Struct):
     """The job's work up to and with this round."""
     ledger: Annotated[tuple[Counter, ...], AtMost(LEDGER_BOUNDS_MAX)] = omitted(())
     """The samples of the job's shared dataset that all rounds so far have counted (``samples/sample_ledger``)."""
+    result: RoundResult | None = omitted(None)
+    """With ``Job.result_bits``: how ``parameters`` follow from ``base``."""
 
 
 Change = Callable[[bytes | None], bytes | Refusal]

@@ -65,6 +65,7 @@ def regional(job: Job, region: Region) -> Job:
         publish="",
         deploy_sites=(),
         outer="none",
+        result_bits=32,  # the whole job averages the regions' parameters
         robust_rule="" if job.privacy.secure_sum else job.robust_rule,
         privacy=replace(job.privacy, rounds=job.rounds) if job.privacy.epsilon else job.privacy,
         trees=job.trees and replace(job.trees, is_regional=True),
