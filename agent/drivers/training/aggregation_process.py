@@ -9,9 +9,7 @@ from pathlib import Path
 from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.frozen_struct import Struct
-from agent.logic.training.masking_messages import AddWords, UnmaskSum
-from agent.logic.training.trainer_messages import (
-    AttemptFailed,
+from agent.logic.training.aggregation_messages import (
     Averaged,
     BeginMean,
     FinishMean,
@@ -20,8 +18,9 @@ from agent.logic.training.trainer_messages import (
     IncludeRange,
     IncludeUpdate,
     JoinRanges,
-    UpdatesRejected,
 )
+from agent.logic.training.masking_messages import AddWords, UnmaskSum
+from agent.logic.training.trainer_messages import AttemptFailed, UpdatesRejected
 from agent.wire.catalog_documents import Job
 
 SAMPLES_MAX = 2**40

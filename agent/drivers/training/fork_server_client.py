@@ -17,12 +17,11 @@ from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.linux_calls import pidfd_open, pidfd_send_signal
 from agent.drivers.system.platforms import KILLED
 from agent.drivers.training.worker_process import WorkerProcess, channel_and_log
+from agent.logic.training.aggregation_messages import FROM_AGGREGATION, TO_AGGREGATION
 from agent.logic.training.privacy_filter_messages import FROM_GATE, TO_GATE
 from agent.logic.training.trainer_messages import (
-    FROM_AGGREGATION,
     FROM_FORK_SERVER,
     FROM_TRAINER,
-    TO_AGGREGATION,
     TO_FORK_SERVER,
     TO_TRAINER,
     AttemptFailed,

@@ -16,8 +16,7 @@ from agent.logic.bundles.code_failure_location import CodeFault
 from agent.logic.bundles.column_kinds import GpuState
 from agent.logic.bundles.error_summary import Cause
 from agent.logic.bundles.process_limits import RANKS_MAX
-from agent.logic.training.masking_messages import AddWords, UnmaskSum
-from agent.wire.catalog_documents import RANGES_MAX, SHARDS_MAX, Job
+from agent.wire.catalog_documents import SHARDS_MAX, Job
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns, NotationBits
 from agent.wire.internal.collected_data import TAUGHT_BYTES_MAX
@@ -36,8 +35,6 @@ PathText = Annotated[str, AtMost(4096)]
 """Linux's PATH_MAX."""
 GPUS_MAX = 63
 """Highest number of a GPU."""
-UPDATES_MAX = 10_000
-"""The most updates in a mean: one for each member of the largest mesh."""
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
 COLUMNS_KNOWN_MAX = 65_536
 """More than a human has genes; further columns are not compared between sites."""
@@ -541,62 +538,6 @@ class RequestFailed(Struct):
     fault: CodeFault | None = None
 
 
-# --- control -> aggregation ----------------------------------------------------------------------
-class BeginMean(Struct):
-    """Begin a mean. Optional descriptor: the parameters whose layout all updates must have."""
-
-    job: Job
-    """Names the rules and has their settings."""
-    part: Annotated[int, Range(0, RANGES_MAX - 1)] = 0
-    parts: Annotated[int, Range(0, RANGES_MAX)] = 0
-    """If not 0, the file is cut into this many parts, and mean and updates are this part only."""
-
-
-class IncludeUpdate(Struct):
-    """Include the update in the descriptor; answered by ``Included`` or ``RequestFailed`` (not included).
-
-    Second descriptor: the parameters from which it was trained, if not the round's own.
-    """
-
-    samples: Samples
-
-
-class FinishMean(Struct):
-    """Write the mean to the descriptor; answered by ``Averaged``.
-
-    The job's ``outer`` is applied to the parameters given in ``BeginMean``. With an optimizer or control variates, the
-    second descriptor receives the new state, and the third contains the previous one (missing in the first round).
-    """
-
-
-class FinishRange(Struct):
-    """Write this part of the mean to the descriptor; answered by ``Averaged``."""
-
-
-class JoinRanges(Struct):
-    """As ``FinishMean``, for a mean whose ranges were sent as ``IncludeRange`` before."""
-
-
-class IncludeRange(Struct):
-    """The next range of the mean, written by ``FinishRange``, as descriptor; answered by ``Included``."""
-
-
-# --- aggregation -> control ----------------------------------------------------------------------
-class Included(Struct):
-    """The request succeeded."""
-
-
-class Averaged(Struct):
-    """The mean is written, or some updates are invalid."""
-
-    bytes: Counter
-    spoiled: Annotated[tuple[Counter, ...], AtMost(UPDATES_MAX)] = ()
-    """Indices of invalid updates, in the order of inclusion; then nothing was written."""
-    reason: Text = ""
-    outliers: Annotated[tuple[Counter, ...], AtMost(UPDATES_MAX)] = ()
-    """Indices of the updates that a robust rule found far from most others."""
-
-
 class Rank(Struct):
     """The place of a trainer among the processes that train one model together (``torch.distributed``)."""
 
@@ -702,16 +643,3 @@ FROM_TRAINER = Tagged(
         30: InputsReply,
     }
 )
-TO_AGGREGATION = Tagged(
-    {
-        1: BeginMean,
-        2: IncludeUpdate,
-        3: FinishMean,
-        4: FinishRange,
-        5: IncludeRange,
-        6: JoinRanges,
-        10: AddWords,
-        11: UnmaskSum,
-    }
-)
-FROM_AGGREGATION = Tagged({1: TrainerReady, 2: Included, 3: Averaged, 4: RequestFailed})

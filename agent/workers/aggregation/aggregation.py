@@ -15,23 +15,22 @@ from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.training_extensions import load_recipes
 from agent.foundation.errors import UsageError
-from agent.logic.training.masking_messages import AddWords, UnmaskSum
-from agent.logic.training.parameter_header import CONTROL
-from agent.logic.training.recipe_permission import describe_missing_recipe
-from agent.logic.training.trainer_messages import (
+from agent.logic.training.aggregation_messages import (
     FROM_AGGREGATION,
     TO_AGGREGATION,
     Averaged,
     BeginMean,
     FinishMean,
     FinishRange,
-    ForkRequest,
     Included,
     IncludeRange,
     IncludeUpdate,
     JoinRanges,
-    TrainerReady,
 )
+from agent.logic.training.masking_messages import AddWords, UnmaskSum
+from agent.logic.training.parameter_header import CONTROL
+from agent.logic.training.recipe_permission import describe_missing_recipe
+from agent.logic.training.trainer_messages import ForkRequest, TrainerReady
 from agent.logic.training.update_ranges import cut
 from agent.wire.catalog_documents import RANGES_MAX, Job
 from agent.workers.aggregation import rules

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from agent.foundation.errors import Malformed, UsageError
-from agent.logic.training.trainer_messages import (
+from agent.logic.training.aggregation_messages import (
     Averaged,
     BeginMean,
     FinishMean,

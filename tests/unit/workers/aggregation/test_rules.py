@@ -9,8 +9,7 @@ from typing import get_args
 import numpy as np
 import pytest
 
-from agent.logic.training.parameter_header import CONTROL
-from agent.logic.training.trainer_messages import (
+from agent.logic.training.aggregation_messages import (
     BeginMean,
     FinishMean,
     FinishRange,
@@ -18,6 +17,7 @@ from agent.logic.training.trainer_messages import (
     IncludeUpdate,
     JoinRanges,
 )
+from agent.logic.training.parameter_header import CONTROL
 from agent.logic.training.update_ranges import cut
 from agent.wire.catalog_documents import Job, OuterOptimizer, RobustRule
 from agent.wire.limits import CHUNK_BYTES

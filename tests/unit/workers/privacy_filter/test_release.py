@@ -11,8 +11,9 @@ from safetensors.numpy import save
 
 from agent.foundation.errors import Malformed
 from agent.logic.bundles.error_summary import summary_of
+from agent.logic.training.aggregation_messages import Averaged, BeginMean, FinishMean, IncludeUpdate
 from agent.logic.training.privacy_filter_messages import ReleaseUpdate
-from agent.logic.training.trainer_messages import AttemptFailed, Averaged, BeginMean, FinishMean, IncludeUpdate
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.aggregation import AggregationWorker
 from agent.workers.aggregation.parameter_files import Parameters, Stored, mapped, parse

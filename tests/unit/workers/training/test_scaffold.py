@@ -11,8 +11,7 @@ import torch
 from torch import nn
 
 from agent.foundation.errors import Malformed
-from agent.logic.training.parameter_header import CONTROL
-from agent.logic.training.trainer_messages import (
+from agent.logic.training.aggregation_messages import (
     Averaged,
     BeginMean,
     FinishMean,
@@ -21,6 +20,7 @@ from agent.logic.training.trainer_messages import (
     IncludeUpdate,
     JoinRanges,
 )
+from agent.logic.training.parameter_header import CONTROL
 from agent.logic.training.update_ranges import cut
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation.aggregation import AggregationWorker

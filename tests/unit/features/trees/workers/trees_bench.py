@@ -11,11 +11,9 @@ import numpy as np
 
 from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.ids import JobId
+from agent.logic.training.aggregation_messages import BeginMean, FinishMean, IncludeUpdate
 from agent.logic.training.trainer_messages import (
-    BeginMean,
     ExportRequest,
-    FinishMean,
-    IncludeUpdate,
     InitialiseRequest,
     LoadRequest,
     LocalData,
