@@ -96,6 +96,8 @@ _JOB_KEYS_ADDED = (
     "takes_run",
     "extension",
     "ties_once",
+    "result_bits",
+    "overlap",
 )
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 _TABLES = {name: kind for name, kind in KINDS.items() if kind.table is not None}

@@ -38,6 +38,7 @@ from agent.logic.federation.job_spec_code_keys import (
     with_classes_as_text,
 )
 from agent.logic.federation.job_spec_code_recipes import DETECTOR_CODE, problems_of_code_recipe, with_recipe_code
+from agent.logic.federation.job_spec_exchange_keys import problems_of_exchange
 from agent.logic.federation.job_spec_split_keys import has_shared_dataset, problems_of_splitting, with_split_defaults
 from agent.logic.federation.job_spec_update_keys import (
     NO_PRIVACY_KEYS,
@@ -247,6 +248,10 @@ class JobSpec:
     """Bad sites that ``rule`` withstands; 0 = a third of a round's."""
     update_bits: Annotated[int, is_update_bits] = 32
     """Bits of each value in a site's update: 32, 8 or 4."""
+    result_bits: Annotated[int, is_update_bits] = 32
+    """Bits of each value in a round's mean change. With 8 or 4, each site computes the parameters from it."""
+    overlap: float = 0.0
+    """The share of its next round that a site may train while its update travels."""
     privacy: PrivacyTable = field(default_factory=PrivacyTable)
     trees: RecipeTable | None = None
     """The source of ``Job.trees``. The recipe declares its keys."""
@@ -265,12 +270,15 @@ class JobSpec:
     @property
     def is_split(self) -> bool:
         """See ``Job.is_split``."""
-        return bool(self.shared_name or self.round_steps or self.round_seconds or self.takes_run)
+        return self._job_without_files().is_split
 
     @property
     def is_protected(self) -> bool:
         """See ``Job.is_protected``."""
-        return self.with_code(Digest(bytes(32))).job(identifier=JobId(""), committee=()).is_protected
+        return self._job_without_files().is_protected
+
+    def _job_without_files(self) -> Job:
+        return self.with_code(Digest(bytes(32))).job(identifier=JobId(""), committee=())
 
     @property
     def protected_column(self) -> str:
@@ -428,7 +436,7 @@ def parse_job_spec(
     keys = _KEYS | {name: replace(_KEYS[name], kind=recipe.table) for name, recipe in recipes.items()}
     chosen = next((recipe for name, recipe in recipes.items() if raw.get("recipe") == name), None)
     of_splitting, raw = [*problems_of_splitting(raw)], with_split_defaults(with_classes_as_text(raw))
-    of_recipe, raw = [*problems_of_code_recipe(raw)], with_recipe_code(raw)
+    of_recipe, raw = [*problems_of_code_recipe(raw), *problems_of_exchange(raw)], with_recipe_code(raw)
     raw = {**{key: least for key, (least, _) in fewest_sites(raw, privacy).items()}, **raw}
     raw = {**(chosen.defaults if chosen else {}), **raw, **privacy.replaced_keys(raw)}
     if "repeat" in raw:  # waiting for data is what it is for

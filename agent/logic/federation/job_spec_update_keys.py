@@ -52,7 +52,7 @@ class PrivacyTable(Struct):
 
 
 def is_update_bits(value: object) -> str | None:
-    """Checks ``update_bits``."""
+    """Checks ``update_bits`` and ``result_bits``."""
     return None if value in UPDATE_BITS else f"is {value}; it must be 32, 8 or 4"
 
 
@@ -116,11 +116,7 @@ def problems_of_updates(raw: RawKeys, privacy: PrivacyKeys) -> Iterator[Problem]
         }
         yield from find_conflicts(raw, f'rule = "{raw["rule"]}"', conflicts)
     if _is_used(raw, "update_bits"):
-        conflicts = {
-            "ranges": "ranges are cut from updates of 32 bits",
-            "correction": "control variates need all their bits",
-        }
-        yield from find_conflicts(raw, "update_bits", conflicts)
+        yield from find_conflicts(raw, "update_bits", {"correction": "control variates need all their bits"})
 
 
 def find_conflicts(raw: RawKeys, name: str, conflicts: Mapping[str, str]) -> Iterator[Problem]:

@@ -93,7 +93,6 @@ def test_the_file_of_a_job_with_regions_evaluates_in_a_sum_that_is_no_smaller(
         ({"rule": ["median"]}, "it must be 'mean' or"),
         ({"bad_sites_max": 1}, "does nothing without a robust rule"),
         ({"update_bits": 16}, "it must be 32, 8 or 4"),
-        ({"update_bits": 8, "ranges": 2}, "cut from updates of 32 bits"),
         ({"update_bits": 8, "correction": "scaffold"}, "need all their bits"),
     ],
 )
