@@ -129,6 +129,8 @@ class _Output(Struct):
     """State of the outer optimizer for the next round."""
     is_temporary: bool = True
     """Whether to delete the files once the blob store has them."""
+    may_move: bool = True
+    """Whether the files themselves may become the blobs; never those that a job's code has written."""
     outliers: tuple[Digest, ...] = ()
     answers: str = ""
     rows: str = ""
@@ -250,6 +252,8 @@ class EffectRunner:
                 self._run(self._work(effect, self._aggregate_range, effect.updates))
             case job.Join():
                 self._run(self._work(effect, self._join))
+            case job.ApplyResult():
+                self._run(self._work(effect, self._apply_result))
             case job.Export():
                 self._run(self._work(effect, self._export))
             case job.Mask() | job.OpenShares() | job.Unmask():
@@ -461,7 +465,7 @@ class EffectRunner:
         async with self._naming_bad_rows(effect.job):
             cycle = self.cycle_of(effect.job)
             first = await self._trainers.initialise(effect.job, self._sample(effect.job), code, start, cycle)
-        return _Output(first, is_temporary=False)
+        return _Output(first, is_temporary=False, may_move=False)
 
     async def _aggregate(self, effect: job.Aggregate) -> _Output:
         mean = await self._trainers.aggregation.aggregate(
@@ -469,7 +473,7 @@ class EffectRunner:
             effect.round,
             [await self._weighted(update) for update in effect.updates],
             await self._verified(effect.base),
-            await self._path(effect.carried),
+            None if effect.job.has_small_results else await self._path(effect.carried),
         )
         outliers = tuple(effect.updates[index].part for index in mean.outliers)
         return _Output(mean.parameters, mean.carried, outliers=outliers)
@@ -490,9 +494,19 @@ class EffectRunner:
             effect.round,
             [await self._verified(digest) for digest in effect.ranges],
             await self._verified(effect.base),
-            await self._path(effect.carried),
+            None if effect.job.has_small_results else await self._path(effect.carried),
         )
         return _Output(mean.parameters, mean.carried)
+
+    async def _apply_result(self, effect: job.ApplyResult) -> _Output:
+        made = await self._trainers.aggregation.apply_result(
+            effect.job,
+            effect.round,
+            [await self._verified(digest) for digest in effect.ranges],
+            await self._verified(effect.base),
+            await self._path(effect.carried),
+        )
+        return _Output(made.parameters, made.carried)
 
     async def _export(self, effect: job.Export) -> _Output:
         the_job = effect.job
@@ -502,7 +516,7 @@ class EffectRunner:
         )
         _log.info("job %s: ONNX model agrees with PyTorch within %.1e", the_job.id, model.error_max)
         # It is temporary: in the trainer's folder it would count against the code's limit.
-        return _Output(model.path, answers=model.answers, rows=model.rows, reaction=model.reaction)
+        return _Output(model.path, may_move=False, answers=model.answers, rows=model.rows, reaction=model.reaction)
 
     def _data(self, the_job: Job, *, is_asked: bool = False) -> LocalData | None:
         """Return the data that the job may use here.
@@ -743,9 +757,8 @@ class EffectRunner:
         try:
             made = await make(effect)
             try:
-                carried = None if made.carried is None else await self._blobs.put_file(made.carried)
                 size = made.path.stat().st_size
-                digest = await self._blobs.put_file(made.path)
+                digest, carried = await self._store_output(made)
             finally:
                 if made.is_temporary:
                     await asyncio.to_thread(_unlink, made.path, made.carried)
@@ -760,6 +773,18 @@ class EffectRunner:
             summary, cause = self._summary_and_cause(error)
             event = job.WorkFailed(effect.token, summary, culprits, cause, full_text(error))
         self._feed(JobEventReceived(effect.job.id, event))
+
+    async def _store_output(self, made: _Output) -> tuple[Digest, Digest | None]:
+        """Store the files at the same time, so that one is hashed while the other waits for the disk."""
+        store = self._blobs.move_file if made.may_move else self._blobs.put_file
+        if made.carried is None:
+            return await store(made.path), None
+        digest, carried = await asyncio.gather(store(made.path), store(made.carried), return_exceptions=True)
+        if isinstance(digest, BaseException):
+            raise digest
+        if isinstance(carried, BaseException):
+            raise carried
+        return digest, carried
 
     async def _sum_step(self, effect: Step) -> None:
         event = await self._sums.result(effect)

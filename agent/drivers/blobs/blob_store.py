@@ -301,6 +301,10 @@ class BlobStore:
         """
         return self._stored(*await asyncio.to_thread(self._put, file_chunks(path, chunks)))
 
+    async def move_file(self, path: Path) -> Digest:
+        """As ``put_file``, but the file is gone afterwards. If possible it becomes the blob, which saves a copy."""
+        return self._stored(*await asyncio.to_thread(self._move, path))
+
     async def put_bytes(self, data: bytes) -> Digest:
         """Store ``data``; errors as ``put_file``."""
         return self._stored(*await asyncio.to_thread(self._put, [data]))
@@ -364,6 +368,14 @@ class BlobStore:
         with contextlib.closing(IncomingBlob(self._files, BLOB_BYTES_MAX)) as writer:
             for chunk in chunks:
                 writer.add(chunk)
+            return writer.publish(), writer.began_at
+
+    def _move(self, path: Path) -> tuple[Digest, float]:
+        with contextlib.closing(IncomingBlob(self._files, BLOB_BYTES_MAX)) as writer:
+            if not writer.adopt(path):
+                for chunk in file_chunks(path):
+                    writer.add(chunk)
+                path.unlink(missing_ok=True)
             return writer.publish(), writer.began_at
 
     # --- fetching --------------------------------------------------------------------------------

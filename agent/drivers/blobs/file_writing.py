@@ -9,8 +9,10 @@ inode, and could not open another one of the same name. Only a damaged file that
 
 import contextlib
 import errno
+import fcntl
 import os
 import secrets
+import signal
 import stat
 import threading
 from collections.abc import Callable, Iterator
@@ -210,6 +212,36 @@ class IncomingBlob:
                 self._manifest.add(view[at : at + CHUNK_BYTES])
             if self._manifest.bytes % WRITE_BACK_BYTES < len(piece):
                 linux_calls.start_write_back(self._file.fileno())
+
+    def adopt(self, path: Path) -> bool:
+        """Instead of ``add``: take over a file without copying it; errors as ``add``.
+
+        Return False, and leave the file alone, if it is on another file system or could still be changed.
+        The caller makes sure that nothing opens ``path`` meanwhile.
+        """
+        try:
+            file = os.fdopen(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC), "rb", 0)
+        except OSError:
+            return False
+        with contextlib.ExitStack() as unused, self._lock, as_store_fault("a blob cannot be stored"):
+            unused.enter_context(file)
+            size = os.fstat(file.fileno()).st_size
+            if size > self._bytes_max or _has_other_name(path) or not _has_no_writer(file):
+                return False
+            self._files.room.require_free(0)
+            self._files.room.take(self._path.name, size)
+            try:
+                os.fchmod(file.fileno(), stat.S_IMODE(os.fstat(self._file.fileno()).st_mode))
+                path.replace(self._path)
+            except OSError:
+                return False
+            unused.pop_all()
+            self._file.close()
+            self._file = file
+            linux_calls.start_write_back(file.fileno())
+            while chunk := file.read(CHUNK_BYTES):
+                self._manifest.add(chunk)
+        return True
 
     def publish(self) -> Digest:
         """Make the file the blob, or repair the blob that is here with it; return the digest."""
@@ -420,6 +452,18 @@ def _has_other_name(path: Path) -> bool:
     except FileNotFoundError:
         return False
     return status.st_nlink > 1 or stat.S_ISLNK(status.st_mode)
+
+
+def _has_no_writer(file: BinaryIO) -> bool:
+    """Whether it is a regular file that no process has opened or mapped for writing: only those can be leased."""
+    try:
+        # If a writer came during the lease, the default signal would end this process. This one is ignored.
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    except OSError:
+        return False
+    return True
 
 
 def _has_holes(path: Path) -> bool:

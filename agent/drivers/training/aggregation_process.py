@@ -10,6 +10,7 @@ from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.frozen_struct import Struct
 from agent.logic.training.aggregation_messages import (
+    ApplyRanges,
     Averaged,
     BeginMean,
     FinishMean,
@@ -48,6 +49,7 @@ class Aggregated(Struct):
     """The result of aggregating a round."""
 
     parameters: Path
+    """Or the quantized mean change for ``apply_result``, if the job ``has_small_results``."""
     carried: Path | None
     """State for the next round; None without outer optimizer and control variates."""
     outliers: tuple[int, ...] = ()
@@ -90,6 +92,8 @@ class AggregationProcess:
 
         With float32 sums they are added in the order of their file names, which are digests.
 
+        If the job ``has_small_results``, the result is the quantized mean change, and ``apply_result`` does the rest.
+
         Args:
             job: the result is written to its folder.
             round: part of the result's file name.
@@ -103,12 +107,13 @@ class AggregationProcess:
             AttemptFailed: there are no updates, or the process failed.
         """
         name = self._result_name(round)
-        async with self._new_mean(job, base) as worker:
+        async with self._new_mean(job, round, base) as worker:
             order = sorted(range(len(updates)), key=lambda index: updates[index].update.name)
             included = await _include_all(worker, updates, order)
-            with self._result_files(job, name, carried) as results:
+            has_state = _has_carried_state(job) and not job.has_small_results
+            with self._result_files(job, name, carried, has_state=has_state) as results:
                 outliers = await _finish_mean(worker, FinishMean(), results, included, updates)
-            return replace(self._aggregated(job, name), outliers=outliers)
+            return replace(self._aggregated(job, name, has_state=has_state), outliers=outliers)
 
     async def aggregate_range(
         self,
@@ -118,7 +123,7 @@ class AggregationProcess:
         base: Path,
         part: tuple[int, int],
     ) -> Path:
-        """Compute one part of the weighted mean's file.
+        """Compute one part of the weighted mean's file, or of the quantized mean change (``FinishRange``).
 
         Args:
             job: the result is written to its folder.
@@ -131,7 +136,7 @@ class AggregationProcess:
             UpdatesRejected, AttemptFailed: as ``aggregate``.
         """
         unfinished = self._folder(job.id) / f"{self._result_name(round)}.part"
-        async with self._new_mean(job, base, part) as worker:
+        async with self._new_mean(job, round, base, part) as worker:
             included = await _include_all(worker, updates, range(len(updates)))
             with created(unfinished) as out:
                 await _finish_mean(worker, FinishRange(), [out], included, updates)
@@ -150,14 +155,46 @@ class AggregationProcess:
         Raises:
             AttemptFailed: they do not fit together, or the process failed.
         """
-        name = self._result_name(round)
-        async with self._new_mean(job, base) as worker:
+        has_state = _has_carried_state(job) and not job.has_small_results
+        return await self._from_ranges(JoinRanges(), job, round, ranges, base, carried, has_state=has_state)
+
+    async def apply_result(
+        self,
+        job: Job,
+        round: int,  # noqa: A002 - the domain's word
+        ranges: Sequence[Path],
+        base: Path,
+        carried: Path | None = None,
+    ) -> Aggregated:
+        """Compute a round's parameters and state from the ``ranges`` of its quantized mean change, in order.
+
+        Every machine computes the same bytes.
+
+        Raises:
+            AttemptFailed: they are not those of this round, they are not finite, or the process failed.
+        """
+        has_state = _has_carried_state(job)
+        return await self._from_ranges(ApplyRanges(), job, round, ranges, base, carried, has_state=has_state)
+
+    async def _from_ranges(
+        self,
+        request: JoinRanges | ApplyRanges,
+        job: Job,
+        round_: int,
+        ranges: Sequence[Path],
+        base: Path,
+        carried: Path | None,
+        *,
+        has_state: bool,
+    ) -> Aggregated:
+        name = self._result_name(round_)
+        async with self._new_mean(job, round_, base) as worker:
             for path in ranges:
                 with opened(path) as one:
                     await worker.ask(IncludeRange(), [one], expect=Included, timeout_s=STEP_S_MAX)
-            with self._result_files(job, name, carried) as results:
-                await _finish_mean(worker, JoinRanges(), results, [])
-            return self._aggregated(job, name)
+            with self._result_files(job, name, carried, has_state=has_state) as results:
+                await _finish_mean(worker, request, results, [])
+            return self._aggregated(job, name, has_state=has_state)
 
     async def ask(self, request: AddWords | UnmaskSum, descriptors: Sequence[int]) -> None:
         """Have a step of a secure sum done.
@@ -176,7 +213,7 @@ class AggregationProcess:
 
     @contextlib.asynccontextmanager
     async def _new_mean(
-        self, job: Job, base: Path | None, part: tuple[int, int] = (0, 0)
+        self, job: Job, round_: int, base: Path | None, part: tuple[int, int] = (0, 0)
     ) -> AsyncIterator[WorkerProcess]:
         """Lock the aggregation process and begin a new mean."""
         self._folder(job.id)
@@ -184,25 +221,25 @@ class AggregationProcess:
             worker = await self._live_process()
             with contextlib.ExitStack() as files:
                 like = [] if base is None else [files.enter_context(opened(base))]
-                await worker.ask(BeginMean(job, *part), like, expect=Included, timeout_s=STEP_S_MAX)
+                await worker.ask(BeginMean(job, *part, round_), like, expect=Included, timeout_s=STEP_S_MAX)
             yield worker
 
     @contextlib.contextmanager
-    def _result_files(self, job: Job, name: str, carried: Path | None) -> Iterator[list[int]]:
+    def _result_files(self, job: Job, name: str, carried: Path | None, *, has_state: bool) -> Iterator[list[int]]:
         """Create the files for a round's parameters and state; yield their descriptors."""
         folder = self._folder(job.id)
         with contextlib.ExitStack() as files:
             given = [files.enter_context(created(folder / f"{name}.part"))]
-            if _has_carried_state(job):
+            if has_state:
                 given.append(files.enter_context(created(folder / f"{name}.carried")))
                 if carried is not None:
                     given.append(files.enter_context(opened(carried)))
             yield given
 
-    def _aggregated(self, job: Job, name: str) -> Aggregated:
+    def _aggregated(self, job: Job, name: str, *, has_state: bool) -> Aggregated:
         folder = self._folder(job.id)
         made = (folder / f"{name}.part").rename(folder / f"{name}.safetensors")
-        return Aggregated(made, folder / f"{name}.carried" if _has_carried_state(job) else None)
+        return Aggregated(made, folder / f"{name}.carried" if has_state else None)
 
     async def _live_process(self) -> WorkerProcess:
         if self.process is None or not self.process.is_alive:
@@ -269,7 +306,7 @@ def _invalid_weights(updates: Sequence[WeightedUpdate]) -> list[tuple[int, str]]
 
 async def _finish_mean(
     worker: WorkerProcess,
-    request: FinishMean | FinishRange | JoinRanges,
+    request: FinishMean | FinishRange | JoinRanges | ApplyRanges,
     results: Sequence[int],
     included: Sequence[int],
     updates: Sequence[WeightedUpdate] = (),

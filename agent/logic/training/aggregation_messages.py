@@ -22,6 +22,8 @@ class BeginMean(Struct):
     part: Annotated[int, Range(0, RANGES_MAX - 1)] = 0
     parts: Annotated[int, Range(0, RANGES_MAX)] = 0
     """If not 0, the file is cut into this many parts, and mean and updates are this part only."""
+    round: Counter = 0
+    """The round that the mean is for."""
 
 
 class IncludeUpdate(Struct):
@@ -38,15 +40,26 @@ class FinishMean(Struct):
 
     The job's ``outer`` is applied to the parameters given in ``BeginMean``. With an optimizer or control variates, the
     second descriptor receives the new state, and the third contains the previous one (missing in the first round).
+    If the job ``has_small_results``, only the quantized mean change is written, as one range.
     """
 
 
 class FinishRange(Struct):
-    """Write this part of the mean to the descriptor; answered by ``Averaged``."""
+    """Write this part of the mean to the descriptor; answered by ``Averaged``.
+
+    If the job ``has_small_results`` and cuts its updates, it is a range of the quantized mean change.
+    """
 
 
 class JoinRanges(Struct):
     """As ``FinishMean``, for a mean whose ranges were sent as ``IncludeRange`` before."""
+
+
+class ApplyRanges(Struct):
+    """Compute the parameters from the quantized mean change, whose ranges were sent as ``IncludeRange`` before.
+
+    The descriptors and the answer are those of ``FinishMean`` without small results.
+    """
 
 
 class IncludeRange(Struct):
@@ -77,6 +90,7 @@ TO_AGGREGATION = Tagged(
         4: FinishRange,
         5: IncludeRange,
         6: JoinRanges,
+        7: ApplyRanges,
         10: AddWords,
         11: UnmaskSum,
     }
