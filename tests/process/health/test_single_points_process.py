@@ -38,6 +38,7 @@ def test_each_advice_comes_when_it_is_true_and_goes_with_its_fix():
             assert "hub is the only hub" in told["hub"]
             assert "shop-1, shop-2" in told["hub"]
             assert all("add a site that others can call" in text for text in told.values())
+            wait_for(lambda: "hub" in advice(shops[0]), 60, "shop-1 has heard of shop-2", sites)
             assert re.search(r"\nadvice .*single hub.*\nnext ", shops[0].cli("doctor", ok=False).stdout)
             assert not [reason for reason in hub.get("/1/status")["reasons"] if "only" in reason]
 
