@@ -14,7 +14,7 @@ its committee and its aggregator follow it then.
 from collections import Counter
 from dataclasses import replace
 from random import Random
-from typing import TYPE_CHECKING, assert_never
+from typing import TYPE_CHECKING, assert_never, cast
 
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Put, Scalar
@@ -46,6 +46,7 @@ from agent.logic.federation.rounds.participant import Participant, Update
 from agent.logic.federation.rounds.region_job_bridge import RegionDelegate, WholeJobLink
 from agent.logic.federation.rounds.sharded_averaging import RangeWorker
 from agent.logic.federation.rounds.shared_parts import SharedParts
+from agent.logic.federation.rounds.small_results import ComputingContext, SmallResults
 from agent.logic.federation.rounds.update_submission import OfferListener
 from agent.logic.federation.rounds.volunteering import Volunteering
 from agent.logic.federation.standby import RecoveryState, Standby
@@ -63,6 +64,7 @@ from agent.logic.federation.state.events import (
     Doubt,
     Evaluated,
     Extended,
+    FetchBlob,
     ForgetBlob,
     FromRegion,
     FromWhole,
@@ -72,6 +74,7 @@ from agent.logic.federation.state.events import (
     LookAgain,
     Masked,
     Observed,
+    ParametersWanted,
     Paused,
     Persist,
     Persisted,
@@ -174,6 +177,9 @@ class JobMachine:
         ``place``: the machine's role in a job with regions. ``is_new``: the job was submitted a moment ago.
         """
         place = place or RegionPlace()
+        site_env = JobEnv(job, me, outbox, context)
+        if job.has_small_results:
+            context = cast("JobContext", ComputingContext(context, self._is_computing))
         self.job, self._me, self._outbox, self._context = job, me, outbox, context
         env = JobEnv(job, me, outbox, context)
         self._rng, self._began_at, self._now = rng, now, now
@@ -193,6 +199,9 @@ class JobMachine:
         )
         self._blob_pins = BlobPins(env, lambda: self.value)
         self.history = RoundHistory(env, self._sources, self._on_settled)
+        self._results = SmallResults(
+            site_env, self.history, self._sources, lambda: self.register.is_held_here, self._warn
+        )
         listener = OfferListener(self._collect, self._refresh)
         region = region_of(job, place.region)
         is_held = context.is_held
@@ -228,6 +237,7 @@ class JobMachine:
             protections,
             self.whole,
             self.participant.invited,
+            proposed=self._results.proposed,
         )
         if isinstance(own := self.participant, Participant):
             self._shared_parts = replace(self._shared_parts, leased=own.leases.take, leases_in_use=own.leases_in_use)
@@ -296,8 +306,10 @@ class JobMachine:
         if value is not None:
             blobs += sorted(value.named)
         self._outbox.emit(*(Label(blob, self.job.residency) for blob in blobs))
-        contents = (committed.content for committed in restored.rounds if isinstance(committed, CommittedRound))
+        contents = [committed.content for committed in restored.rounds if isinstance(committed, CommittedRound)]
         self._blob_pins.restore(value, contents)
+        if value is not None and self.job.has_small_results and not self.is_over:
+            self._results.restore(value, contents)
         if value is not None:
             self.range_worker.moved(value, self._began_at)
             self.sums.moved(value, self._began_at)
@@ -329,8 +341,7 @@ class JobMachine:
                     part.blob_arrived(digest, now)
             case BlobFailed(digest, _):
                 self._has_missed = True
-                for part in self._blob_listeners:
-                    part.blob_missing(digest, now)
+                self._blob_missing(digest, now)
             case BlobLoaded(digest, data):
                 self.history.blob_read(digest, data, now)
                 for copy in self._submitted:
@@ -371,6 +382,8 @@ class JobMachine:
                     self.succession.order(members, now)
                 elif not self.is_over:
                     self.committee_change.recover(survivors, members, self.value, now)
+            case ParametersWanted(digest, holders):
+                self._outbox.emit(FetchBlob(digest, holders))
             case FromWhole() | FromRegion() | LookAgain():
                 self._on_news(event, now)
             case Observed():
@@ -389,9 +402,30 @@ class JobMachine:
         self._after_event(now)
         return [
             effect
-            for effect in self._outbox.take()
+            for effect in self._take_effects(now)
             if not isinstance(effect, ForgetBlob) or not self.needs(effect.digest)
         ]
+
+    def _take_effects(self, now: float) -> list[JobEffect]:
+        """Return the effects of this step; with small results, parameters are computed instead of fetched."""
+        if not self.job.has_small_results:
+            return self._outbox.take()
+        effects = [effect for effect in self._outbox.take() if not self._results.takes_over(effect)]
+        abandoned = self._results.go_on()
+        effects += self._outbox.take()
+        for digest in abandoned:
+            self._blob_missing(digest, now)
+        return effects + self._take_effects(now) if abandoned else effects
+
+    def _blob_missing(self, digest: Digest, now: float) -> None:
+        for part in self._blob_listeners:
+            part.blob_missing(digest, now)
+
+    def _is_computing(self, digest: Digest) -> bool:
+        return self._results.is_computing(digest)
+
+    def _warn(self, text: str) -> None:
+        self.participant.trouble = self.participant.trouble_summary = text
 
     def _after_event(self, now: float) -> None:
         """Do what any event may have made due."""
@@ -412,6 +446,8 @@ class JobMachine:
         if not all(map(self._context.is_held, blobs)):
             # Another job of this site had made the same bytes, and has just removed them.
             self._work_failed(WorkFailed(token, "the result was removed at once"), now)
+            return
+        if self._results.work_done(done):
             return
         is_wanted = self.range_worker.work_done(token, done.digest, now) or (
             made is not None
@@ -438,6 +474,7 @@ class JobMachine:
 
     def _work_failed(self, failed: WorkFailed, now: float) -> None:
         self.sums.work_failed(failed, now)
+        self._results.work_failed(failed.token)
         self.range_worker.work_failed(failed.token, failed.reason, failed.culprits, now)
         if self.aggregation is not None:
             if failed.cause and self.aggregation.phase == "initialising":
@@ -479,6 +516,7 @@ class JobMachine:
             self._blob_pins.needs(digest)
             or (not self.is_over and any(digest == copy.digest for copy in self._submitted))
             or self.range_worker.needs(digest)
+            or digest in self._results.kept
             or digest in participant.kept
             or digest in self.sums.kept
             or digest in self.standby.kept
@@ -502,7 +540,7 @@ class JobMachine:
             Malformed: a newer version has decided something that this one cannot read.
         """
         needed = self._blob_pins.kept() | self.participant.kept | self.range_worker.kept | self.sums.kept
-        needed |= set() if self.is_over else self.participant.training_from | self.standby.kept
+        needed |= set() if self.is_over else self.participant.training_from | self.standby.kept | self._results.kept
         named = {copy.digest for copy in self._submitted}
         keepers = () if self.value is None else (self.value.aggregator, *self.holders)
         if self.is_over and self._me not in keepers:
@@ -649,6 +687,7 @@ class JobMachine:
         self._claims.moved(before, value)
         self._watching.moved(is_other_epoch=before is None or before.epoch != value.epoch)
         self._blob_pins.moved(value)
+        self._results.moved(value)
         self.range_worker.moved(value, now)
         self.sums.moved(value, now)
         # The sites of a secure sum are called at each of its steps, and need not read them.
@@ -782,6 +821,7 @@ class JobMachine:
     def _end_parts(self, now: float) -> None:
         self.register.end(self.value)
         self.standby.end()
+        self._results.end()
         self.range_worker.end(now)
         self.sums.end(now)
         self._evaluator.end()
@@ -884,7 +924,8 @@ class JobMachine:
         if value is not None and len(names) >= value.round and not self.is_over:
             self._blob_pins.settled(names)
 
-    def _on_settled(self, _: Contributions) -> None:
+    def _on_settled(self, content: Contributions) -> None:
+        self._results.committed(content)
         self.participant.settled()
         if self.aggregation is not None:
             self.aggregation.round_read(self._now)
@@ -1022,6 +1063,9 @@ class JobMachine:
                 reply = self._told_of_end(sender, now)
             case mesh_calls.Notice() if message.count_for:
                 self._count_rows(call, sender, message.count_for, now)
+            case mesh_calls.Notice() if message.result is not None:
+                self._results.proposed(sender, message.result)
+                reply = mesh_calls.Done()
             case mesh_calls.JobProgressRequest():
                 reply = self.standing(now)
             case mesh_calls.Notice():
@@ -1044,6 +1088,8 @@ class JobMachine:
             case mesh_calls.Keep() if self.is_over:  # its aggregator has not heard of the end
                 reply = mesh_calls.Declined(ENDED_HERE)
             case mesh_calls.Keep():
+                if message.result is not None:
+                    self._results.proposed(sender, message.result)
                 self._blob_pins.keep(call, sender, message)
             case mesh_calls.Watch():
                 reply = self._watched(call, message, now)
@@ -1230,6 +1276,7 @@ class JobMachine:
         return [
             self._blob_pins,
             self.history,
+            self._results,
             self.range_worker,
             self.committee_change,
             self.standby,

@@ -12,7 +12,7 @@ Phases, and what leads from one to the next:
     summing      -- a step of the sum is done (``sum_collection``) -----> securing | exporting
     summing      -- the sum can never be completed ---------------------> securing | committing
     averaging    -- an update cannot be fetched or counted -------------> collecting
-    averaging    -- the mean is made -----------------------------------> securing
+    averaging    -- the mean is made, and a small result is applied ----> securing
     exporting    -- the result is evaluated, exported and checked -----> securing | committing
     securing     -- a majority of the committee keeps the blobs --------> committing
     committing   -- the committee has changed meanwhile ----------------> securing
@@ -73,7 +73,7 @@ from agent.logic.federation.rounds.publication_check import (
 from agent.logic.federation.rounds.region_job_bridge import Plan
 from agent.logic.federation.rounds.sample_leasing import CountedSamples, SampleLeasing
 from agent.logic.federation.rounds.sampling import sum_order
-from agent.logic.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded
+from agent.logic.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, makes_result_ranges
 from agent.logic.federation.rounds.shared_parts import SharedParts
 from agent.logic.federation.rounds.update_collection import (
     FETCH_TIMEOUT_S,
@@ -90,6 +90,7 @@ from agent.logic.federation.state.effect_queue import JobEnv, sources
 from agent.logic.federation.state.events import (
     Advanced,
     Aggregate,
+    ApplyResult,
     Export,
     FetchBlob,
     Initialise,
@@ -136,6 +137,7 @@ from agent.wire.catalog_documents import SUM_SITES_MAX, JobLength
 from agent.wire.limits import CHUNK_BYTES, MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import Notice, NoticeReply, Offer, OfferReply, Reply
 from agent.wire.messagepack_codec import pack
+from agent.wire.round_results import ResultRange, RoundResult
 
 RETRY_S = 0.5
 FAILURES_MAX = 3
@@ -175,7 +177,7 @@ Phase = Literal[
     "summing",
     "resting",
 ]
-Work = Literal["initialise", "aggregate", "sum ranges", "join ranges", "export"]
+Work = Literal["initialise", "aggregate", "sum ranges", "join ranges", "apply", "export"]
 EMPTY_SAMPLED_ROUNDS_MAX = 3
 """Secure sums of a sampled job that may fail in a row: while sites come and go, they disagree about the sample."""
 Timer = Literal["invite", "consider", "base", "adopt", "alone", "work", "begin", "commit", "date", "view", "finish"]
@@ -197,7 +199,7 @@ class Aggregator:
         self._register, self._blob_pins = parts.register, parts.blob_pins
         self._adopt, self._history, self._whole_job = adopt, parts.history, parts.whole_job
         self._sampled, self._protections = parts.sampled, parts.protections
-        self._cohort_min = parts.sums.cohort_min
+        self._proposed, self._cohort_min = parts.proposed, parts.sums.cohort_min
         self._cohort = Cohort(env, parts.blob_pins, parts.history.content, parts.sums)
         self._leasing = SampleLeasing(env, self._cohort, parts.history, value) if env.job.leases_samples else None
         self._leased, self._leases_in_use = parts.leased, parts.leases_in_use
@@ -222,6 +224,8 @@ class Aggregator:
         self._timers: dict[Timer, float] = {}
         # The work of this phase, and how often it has failed.
         self._work: Work | None = None
+        self._first_work: Work = "aggregate"
+        """The work with which the round's averaging has begun."""
         self._token = -1
         self._failures = self._resignations = 0
         # The updates of this round's mean.
@@ -229,6 +233,7 @@ class Aggregator:
         self._all_counted: tuple[CountedUpdate, ...] = ()
         """All updates of the round; ``_counted`` lacks one of them if the mean keeps failing."""
         self._summed = RangesEnded(())
+        self._small_result: RoundResult | None = None
         self._is_alone = False
         """This site makes every range itself."""
         self._made: tuple[Digest, Contributions] | None = None
@@ -289,7 +294,7 @@ class Aggregator:
         self.close()
         self._result, self._exported, self._not_exported_because = None, None, ""
         self._fallback = ""
-        self._is_alone = False
+        self._is_alone, self._small_result = False, None
         self._waiting_for, self._token, self._work = "", -1, None
         self._failures = self._resignations = 0
         self._stuck_since = NEVER
@@ -526,7 +531,7 @@ class Aggregator:
         if plan == "adopt" and whole.news is not None and above is not None and above.parameters:
             self._waiting_for = "the parameters of the whole job"
             if not self._context.is_held(above.parameters):
-                self._outbox.emit(FetchBlob(above.parameters, whole.news.sources))
+                whole.fetch(above.parameters, whole.news.sources)
                 self._later("adopt", now + FETCH_TIMEOUT_S)
                 return
             taken = ParentRound(above.recoveries, above.round, above.parameters, value.round)
@@ -884,7 +889,8 @@ class Aggregator:
             self._secure_round(self._value.parameters, None, self._outbox.operation(), now)
             return
         is_remote = any(self.entries[site].is_remote for site in sites)
-        self._start("sum ranges" if is_remote else "aggregate", now)
+        self._first_work = "sum ranges" if is_remote else "aggregate"
+        self._start(self._first_work, now)
 
     def _start(self, work: Work, now: float) -> None:
         """Start a piece of work, for the first time or again."""
@@ -900,7 +906,7 @@ class Aggregator:
             self._outbox.emit(Progressed())
             return
         self._token = token = self._outbox.number()
-        effect: Initialise | Aggregate | Join | Export
+        effect: Initialise | Aggregate | Join | ApplyResult | Export
         if work == "initialise":
             self.phase, effect = "initialising", Initialise(token, self._job)
         else:
@@ -916,6 +922,10 @@ class Aggregator:
                 case "join ranges":
                     self.phase = "averaging"
                     effect = Join(token, self._job, round_, value.parameters, self._summed.ranges, value.carried)
+                case "apply":
+                    assert self._small_result is not None, "made by ``_apply``"
+                    self.phase, ranges = "averaging", tuple(part.digest for part in self._small_result.ranges)
+                    effect = ApplyResult(token, self._job, round_, value.parameters, ranges, value.carried)
                 case "export":
                     assert self._result is not None, "chosen by ``_export``"
                     self.phase, columns = "exporting", self._cohort.columns(value.round)
@@ -925,7 +935,9 @@ class Aggregator:
     def _ranges_ended(self, ended: RangesEnded, now: float) -> None:
         """Join the ranges of the mean, or make them again."""
         self._waiting_for = ""
-        if ended.ranges:
+        if ended.ranges and makes_result_ranges(self._job):
+            self._apply(tuple(map(ResultRange, ended.ranges, ended.owners)), now)
+        elif ended.ranges:
             self._summed = ended
             self._start("join ranges", now)
         elif not self._is_alone and not ended.is_ours:
@@ -938,6 +950,19 @@ class Aggregator:
             self._later("consider", now + RETRY_S)
         else:
             self._failed(ended.reason, now)
+
+    def _apply(self, ranges: tuple[ResultRange, ...], now: float) -> None:
+        """Compute the parameters from a small result. The round's sites and the committee do so at the same time."""
+        value, alive = self._value, self._context.alive()
+        assert value.parameters is not None, "a round has parameters to start from"
+        self._small_result = RoundResult(value.round + 1, value.parameters, value.carried, ranges)
+        self._outbox.emit(*(Label(part.digest, self._job.residency) for part in ranges))
+        notice = replace(self._notice(value), result=self._small_result)
+        taking_part = {entry.site for entry in self.entries.values() if entry.state != "out"}
+        for site in sorted(taking_part.union(self._register.voters().everyone) - {self._me}):
+            if site in alive:
+                self._outbox.ask(site, notice, INVITE_TIMEOUT_S, lambda _reply, _now: None)
+        self._start("apply", now)
 
     def work_done(
         self,
@@ -953,6 +978,7 @@ class Aggregator:
         """Replicate a result, then commit it; return False if it is not wanted."""
         if token != self._token:
             return self.sum.work_done(token, digest, now)
+        is_small_result = self._job.has_small_results and self._work in ("aggregate", "join ranges")
         self._token, self._failures = -1, 0
         self._is_worth_sharing = size > (SHARED_CHUNKS_MIN - 1) * CHUNK_BYTES
         operation = self._outbox.operation()
@@ -965,11 +991,18 @@ class Aggregator:
             self._exported, self._of_export = (digest, size), of_export
             self._reaction = reaction
             self._finish(now)
+        elif self._work == "apply" and self._small_result is not None:
+            self._small_result = replace(self._small_result, parameters=digest, state=carried)
+            self._proposed(self._me, self._small_result)
+            self._secure_round(digest, carried, operation, now)
         elif self.phase == "averaging":
             self._counted = tuple(
                 replace(update, is_outlier=update.offer.update in outliers) for update in self._counted
             )
-            self._secure_round(digest, carried, operation, now)
+            if is_small_result:
+                self._apply((ResultRange(digest, self._me),), now)
+            else:
+                self._secure_round(digest, carried, operation, now)
         return True
 
     def _secure_round(
@@ -994,7 +1027,7 @@ class Aggregator:
         if self._leasing is not None:
             samples = self._leasing.count((span for entry in content.entries for span in entry.spans), value)
         totals = replace(totals_after(value.totals, content.entries, self._job.round_steps), passes=samples.passes)
-        content = replace(content, totals=totals, ledger=samples.ledger)
+        content = replace(content, totals=totals, ledger=samples.ledger, result=self._small_result)
         metrics = self._competing_metrics(content)
         is_stalled = has_stalled(self._job, value.best, value.round, metrics)
         is_last = is_stalled or samples.is_complete
@@ -1031,7 +1064,7 @@ class Aggregator:
             end = finish(None, 0, self.epoch, self._outbox.operation(), metrics, "", self._job.best, by_site, findings)
             change = together(change, end)
         named = tuple(blob for blob in (parameters, digest, kept, by_site) if blob is not None)
-        self._secure(named, change, now)
+        self._secure(named, change, now, self._small_result)
 
     def _time_round(self, now: float) -> int:
         """Note that the open round is complete, and return ``Contributions.took_ms``."""
@@ -1102,7 +1135,7 @@ class Aggregator:
             self.phase, self._counted = "collecting", ()
             self._consider(now)
             return
-        if self._work == "join ranges" and not self._is_alone:
+        if self._work in ("join ranges", "apply") and self._first_work == "sum ranges" and not self._is_alone:
             self._is_alone = True  # some site made a range that does not fit
             self._start("sum ranges", now)
             return
@@ -1149,8 +1182,8 @@ class Aggregator:
             if self._counted and len(every) > max(1, self._job.sites_min):
                 one = (self._resignations - 1) % len(every)
                 self._counted = every[:one] + every[one + 1 :]
-                if self._work == "join ranges":
-                    self._work = "sum ranges"  # the ranges are those of the former list
+                if self._work in ("join ranges", "apply"):
+                    self._work = self._first_work  # the ranges are those of the former list
         self._start(self._work, now)
 
     # --- secure sums (``SumListener``) -----------------------------------------------------------
@@ -1208,10 +1241,10 @@ class Aggregator:
             self._fail_job(reason, now)
 
     # --- securing and committing -----------------------------------------------------------------
-    def _secure(self, blobs: tuple[Digest, ...], then: Change, now: float) -> None:
-        """Have a majority of the committee keep the blobs before the register names them."""
+    def _secure(self, blobs: tuple[Digest, ...], then: Change, now: float, result: RoundResult | None = None) -> None:
+        """Have a majority of the committee keep the blobs before the register names them; ``result``: see ``Keep``."""
         self.phase, self._change = "securing", then
-        self._replication.begin(blobs, now)
+        self._replication.begin(blobs, now, result)
 
     def _secured(self, now: float) -> None:
         if self.phase == "securing" and self._change is not None:
@@ -1273,8 +1306,8 @@ class Aggregator:
                     return
                 if if_extended is not None and if_extended[0] != self._value.extension:
                     if_extended[1](self._outbox.operation(), at)  # the round may no longer be the last
-                elif keepers not in (None, self._register.roster.generation):
-                    self._secure(self._replication.blobs, change, at)  # at the new committee
+                elif keepers not in (None, self._register.roster.generation):  # at the new committee
+                    self._secure(self._replication.blobs, change, at, self._replication.result)
                 else:  # refused, though the register has not moved
                     self._later("begin", at + RETRY_MAX_S)
             elif begun == self._begun:  # outcome unknown: repeat the same operation

@@ -30,13 +30,14 @@ from agent.logic.federation.state.events import (
     ForgetBlob,
     Label,
     Metrics,
+    NextRound,
     Persist,
     Progressed,
     ReleaseTrainer,
     Train,
     Trained,
 )
-from agent.logic.federation.state.job_register_transitions import Contributions, JobValue, blob_digest
+from agent.logic.federation.state.job_register_transitions import Contributions, JobValue, blob_digest, length_of
 from agent.logic.federation.state.metric_averaging import finite
 from agent.logic.federation.state.sum_memory import OwnVector
 from agent.logic.training.update_ranges import parts_of
@@ -327,15 +328,22 @@ class Participant:
             seconds, quota = self._length.begin(round_, spans)
             self.leases.training = Lease(round_, spans)
             train = Train(self._job, round_, base, carried, whole_round, spans, value.totals.steps, seconds, quota)
-            self._outbox.emit(
-                replace(train, passes_done=value.totals.passes, passes_planned=self.leases.passes_planned)
-            )
+            train = replace(train, passes_done=value.totals.passes, passes_planned=self.leases.passes_planned)
+            self._outbox.emit(replace(train, evaluates=self.leases.evaluates, then=self._plan_next_round(value)))
         elif missing is not None and self._awaiting != missing:
             self._awaiting = missing
             self._activity = "fetching parameters"
             self._outbox.emit(FetchBlob(missing, self._sources()))
         if lacks_samples:
             self._activity = WAITING_FOR_SAMPLES
+
+    def _plan_next_round(self, value: JobValue) -> NextRound | None:
+        """Return ``Train.then`` for the open round."""
+        job, round_ = self._job, value.round + 1
+        spans = self.leases.following(round_)
+        if not job.overlap or round_ >= length_of(job, value).rounds or (job.leases_samples and not spans):
+            return None
+        return NextRound(spans, self._length.quota(job.round_seconds, spans))
 
     def blob_arrived(self, digest: Digest, now: float) -> None:
         """Train as soon as the parameters are here."""

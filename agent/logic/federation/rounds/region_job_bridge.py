@@ -19,6 +19,7 @@ from agent.logic.federation.state.events import (
     FromWhole,
     LookAgain,
     Metrics,
+    ParametersWanted,
     Tell,
     Trained,
 )
@@ -85,6 +86,10 @@ class WholeJobLink:
     def look_again(self) -> None:
         """Ask the whole job's machine for news: the region has no aggregator, perhaps because the job is over."""
         self._outbox.emit(Tell(self._parent, LookAgain()))
+
+    def fetch(self, parameters: Digest, sources: tuple[SiteId, ...]) -> None:
+        """Get parameters of the whole job to this site."""
+        self._outbox.emit(Tell(self._parent, ParametersWanted(parameters, sources)))
 
     def plan(self, value: JobValue, now: float, *, is_collecting: bool = False) -> Plan:
         """What the region does next, given the ``value`` of its register.

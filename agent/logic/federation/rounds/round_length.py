@@ -31,8 +31,14 @@ class RoundLength:
         if not whole_s:
             return 0.0, count_samples(spans)
         seconds = whole_s if late_s <= TIMED_SLACK * whole_s else max(whole_s - late_s, SHORTEST_SHARE * whole_s)
+        return seconds, self.quota(seconds, spans)
+
+    def quota(self, seconds: float, spans: tuple[Span, ...]) -> int:
+        """Return ``Train.quota`` for an attempt of that length; 0 seconds: the round is not timed."""
+        if not seconds:
+            return count_samples(spans)
         batches = ceil(self._speed * seconds / self._job.batch) or PROBE_STEPS
-        return seconds, min(batches * self._job.batch, count_samples(spans))
+        return min(batches * self._job.batch, count_samples(spans))
 
     def trained(self, spans: tuple[Span, ...], work: Work | None) -> None:
         """Measure this site's speed, also by an update that comes too late to be counted."""

@@ -3,6 +3,8 @@
 Rule: an update is averaged only while its samples are leased to its site, so no round counts a sample that another
 update of its epoch has. Leases are not committed. A new aggregator takes the counted samples from the last round's
 record, and lets the sites say which leases they use before it makes new ones, so that their updates still count.
+
+With ``overlap``, a site begins a round before the last one is committed, so it gets each lease a round early.
 """
 
 from collections.abc import Callable, Iterable
@@ -18,6 +20,7 @@ from agent.logic.federation.samples.lease_sizes import LeaseSizes, max_spans
 from agent.logic.federation.samples.position_set import PositionSet
 from agent.logic.federation.samples.sample_ledger import SampleLedger
 from agent.logic.federation.samples.sample_order import SampleOrder
+from agent.logic.federation.samples.site_leases import may_count
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import ReadShardSizes, ShardSizesRead
 from agent.logic.federation.state.history import RoundHistory
@@ -25,6 +28,8 @@ from agent.logic.federation.state.job_register_transitions import Contribution, 
 from agent.wire.training_work import SPANS_MAX, Lease, Span
 
 READ_AGAIN: Final = Backoff(first_s=1.0, max_s=30.0)
+EVALUATORS: Final = 2
+"""Sites that evaluate a round of a job with ``overlap``. All have the same samples for it, but one may fail."""
 _AT_WORK: Final = ("training", "offered", "fetched")
 
 
@@ -68,6 +73,7 @@ class SampleLeasing:
         self._void: dict[SiteId, Digest] = {}
         self._ahead: dict[SiteId, tuple[int, ...]] = {}
         self._untold: dict[SiteId, None] = {}
+        self._evaluators: set[SiteId] = set()
         self._began_at = NEVER
         self._passes_planned = 0.0
         self._outbox.emit(ReadShardSizes(self._job))
@@ -100,6 +106,7 @@ class SampleLeasing:
         """Begin the round after ``value``."""
         self._value, self._is_open, self._began_at = value, False, NEVER
         self._checked, self._void, self._ahead, self._untold = {}, {}, {}, {}
+        self._evaluators = set()
         self._listens_until = min(self._listens_until, now + INVITE_TIMEOUT_S)
 
     def _open_ledger(self, dataset: _Dataset) -> bool:
@@ -158,7 +165,7 @@ class SampleLeasing:
         reported, self._reported = self._reported, {}
         for site, leases in reported.items():
             for lease in leases:
-                if 0 <= self._round - lease.round <= self._job.staleness_max:
+                if may_count(self._job, lease, self._round):
                     dataset.ledger.claim(site, lease.round, lease.spans)
         entries = self._cohort.entries
         self._known.update(site for site, entry in entries.items() if entry.state in _AT_WORK)
@@ -191,9 +198,28 @@ class SampleLeasing:
             self._take_back(ledger)
         if needy and ledger.available:
             self._began_at = min(self._began_at, now)
-            self._lease_to(dataset, needy)
+            self._lease_to(dataset, needy, self._round)
+        if self._job.overlap:
+            self._lease_following(dataset, now)
         self._cohort.without_samples = {site for site in needy if not ledger.has_lease(site, self._round)}
         self._check_offers(ledger)  # of the sites that have left
+
+    def _lease_following(self, dataset: _Dataset, now: float) -> None:
+        """Give the sites of this round their samples for the next one, and choose those that evaluate."""
+        ledger, entries, alive = dataset.ledger, self._cohort.entries, self._context.alive()
+        known = sorted(site for site in self._known if site in entries and site in alive)
+        if not (sites := [site for site in known if ledger.has_lease(site, self._round)]):
+            return
+        self._began_at = min(self._began_at, now)
+        if not self._evaluators:
+            turns = range(EVALUATORS * self._round, EVALUATORS * (self._round + 1))
+            self._evaluators = {sites[turn % len(sites)] for turn in turns}
+        is_last = self._round >= length_of(self._job, self._value).rounds
+        # Sites that the round still waits for must find samples left.
+        if is_last or len(known) < self._job.sites_min or not dataset.sizes.are_known:
+            return
+        if (needy := [site for site in sites if not ledger.has_lease(site, self._round + 1)]) and ledger.available:
+            self._lease_to(dataset, needy, self._round + 1)
 
     def _take_back(self, ledger: SampleLedger) -> None:
         """End the leases that may never be used: the job has no other samples, so no later round would end them."""
@@ -205,7 +231,7 @@ class SampleLeasing:
             else:
                 ledger.release(site, but=(self._round, entry.offer.round) if entry.offer else (self._round,))
 
-    def _lease_to(self, dataset: _Dataset, sites: list[SiteId]) -> None:
+    def _lease_to(self, dataset: _Dataset, sites: list[SiteId], round_: int) -> None:
         ledger, sizes = dataset.ledger, dataset.sizes
         present = len(self._known & self._cohort.entries.keys())
         awaited = max(0, self._job.sites_min - present)
@@ -215,10 +241,10 @@ class SampleLeasing:
         self._passes_planned = mean * (present + awaited) / dataset.order.samples
         # The last samples of an epoch go to the sites that deliver, so that a site which never does holds none back.
         for has_missed in (False, True):
-            ledger.lease(self._round, {site: wanted[site] for site in sites if (site in self._missed) == has_missed})
-        served = [site for site in sites if ledger.has_lease(site, self._round)]
+            ledger.lease(round_, {site: wanted[site] for site in sites if (site in self._missed) == has_missed})
+        served = [site for site in sites if ledger.has_lease(site, round_)]
         self._untold |= dict.fromkeys(served)
-        if not self._job.sites_per_round:
+        if not (self._job.sites_per_round or self._job.overlap):
             for site, spans in ledger.reserve({site: sizes.used(wanted[site]) for site in served}).items():
                 self._ahead[site] = tuple(dict.fromkeys(span.shard for span in spans))[:SPANS_MAX]
 
@@ -235,12 +261,14 @@ class SampleLeasing:
         if self._dataset is None or not self._is_open:
             return None
         self._untold.pop(site, None)
-        spans = self._dataset.ledger.leased(site, self._round)[: max_spans(len(self._known))]
+        ledger, most = self._dataset.ledger, max_spans(len(self._known))
+        spans, following = (ledger.leased(site, self._round + later)[:most] for later in (0, 1))
         if not spans and site not in self._void:
             return None
         late_s = max(0.0, now - self._began_at)
         ahead, void = self._ahead.get(site, ()), self._void.get(site, b"")
-        return Lease(self._round, spans, ahead, late_s, void, self._passes_planned)
+        evaluates = not self._job.overlap or site in self._evaluators
+        return Lease(self._round, spans, ahead, late_s, void, self._passes_planned, following, evaluates)
 
     def tell(self, now: float, notify: Callable[[SiteId], None]) -> None:
         """Call ``notify`` for the sites that have not been sent their leases."""
@@ -256,7 +284,7 @@ class SampleLeasing:
         if self._dataset is None or not self._is_open or self._dataset.ledger.available:
             return self._job.sites_min
         ledger, entries = self._dataset.ledger, self._cohort.entries
-        at_work = sum(not self._has_left(entries.get(site)) for site in ledger.holders)
+        at_work = sum(not self._has_left(entries.get(site)) for site in ledger.holders_until(self._round))
         return max(1, min(self._job.sites_min, at_work))
 
     def count(self, spans: Iterable[Span], value: JobValue) -> CountedSamples:

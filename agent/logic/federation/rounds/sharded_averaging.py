@@ -36,7 +36,8 @@ from agent.logic.federation.state.events import AddMasked, AggregateRange, Fetch
 from agent.logic.federation.state.job_register_transitions import JobValue
 from agent.logic.federation.state.transfer_calls import STILL_ARRIVING, TICK_S, says_arriving
 from agent.logic.training.missing_protection import NO_PRIVACY_FEATURE
-from agent.wire.catalog_documents import RANGES_MAX
+from agent.logic.training.update_ranges import parts_of
+from agent.wire.catalog_documents import RANGES_MAX, Job
 from agent.wire.mesh_calls import Declined, RangeNotSummed, RangeSummed, Reply, Summand, SumRange
 
 UPDATES_AT_ONE_SITE = 32
@@ -215,8 +216,9 @@ class RangeWorker:
     def _give(self, work: _Work, result: Digest) -> None:
         """Let only the aggregator fetch a result, because it may be the mean of only a few updates."""
         assert self._value is not None, "only the aggregator's calls are taken"
-        # The mean of a single update is that update, which has its label.
-        if result not in work.inputs:
+        if makes_result_ranges(self._job):  # all sites fetch it, once the aggregator has told them its digest
+            self._outbox.emit(Label(result, self._job.residency))
+        elif result not in work.inputs:  # the mean of a single update is that update, which has its label
             readers = (self._value.aggregator,)
             self._outbox.emit(Label(result, self._job.residency, readers=readers))
 
@@ -273,6 +275,13 @@ class RangesEnded(Struct):
     """True if this site found the failure itself; False if another site reported it."""
     groups: tuple[Summand, ...] = ()
     """If ``ranges`` are the means of several groups: each with its weight."""
+    owners: tuple[SiteId, ...] = ()
+    """The site that has made each of ``ranges``."""
+
+
+def makes_result_ranges(job: Job) -> bool:
+    """Whether the job's ranges are those of a ``RoundResult``, so that the aggregator does not join them."""
+    return job.has_small_results and parts_of(job) > 1
 
 
 def groups_of(counted: Sequence[CountedUpdate]) -> list[tuple[CountedUpdate, ...]]:
@@ -490,8 +499,9 @@ class RangeCoordinator:
                 for span, mean in zip(self._ranges, ranges, strict=True)
                 if span.part is None and len(ranges) > 1
             )
+            owners = tuple(span.site or self._me for span in self._ranges)
             self.stop()
-            self._ended(RangesEnded(ranges, groups=groups), now)
+            self._ended(RangesEnded(ranges, groups=groups, owners=owners), now)
 
     # --- news ------------------------------------------------------------------------------------
     def blob_arrived(self, digest: Digest, now: float) -> None:

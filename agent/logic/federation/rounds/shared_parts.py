@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from agent.foundation.frozen_struct import Struct
+from agent.foundation.ids import SiteId
 from agent.logic.federation.rounds.evaluation import Evaluator
 from agent.logic.federation.rounds.job_protections import JobProtections
 from agent.logic.federation.rounds.region_job_bridge import WholeJobLink
@@ -11,6 +12,7 @@ from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.history import RoundHistory
 from agent.logic.federation.state.job_register import Register
+from agent.wire.round_results import RoundResult
 from agent.wire.training_work import Lease
 
 
@@ -32,3 +34,5 @@ class SharedParts(Struct):
     """Gives this site's participant its samples of a shared dataset."""
     leases_in_use: Callable[[int, int], tuple[Lease, ...]] = lambda _epoch, _round: ()
     """Returns what this site's participant would reply in ``NoticeReply.leases``."""
+    proposed: Callable[[SiteId, RoundResult], None] = lambda _aggregator, _result: None
+    """See ``SmallResults.proposed``."""

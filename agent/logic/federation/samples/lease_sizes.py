@@ -34,13 +34,18 @@ class LeaseSizes:
             if speed := samples_per_second(entry.spans, entry.work):
                 self._speeds[entry.site] = speed
 
+    @property
+    def are_known(self) -> bool:
+        """False while the leases for timed rounds are only probes."""
+        return bool(self._speeds) or not self._job.round_seconds
+
     def wanted(self, sites: Collection[SiteId], among: int) -> dict[SiteId, int]:
         """Return the samples for each of ``sites``, in a round of ``among`` sites and with a dataset without end."""
         job, order = self._job, self._order
         most = min(max_spans(among) // 2 * order.shard_samples, EPOCHS_PER_ROUND_MAX * order.samples // among)
         if not job.round_seconds:
             return dict.fromkeys(sites, self._whole_batches(min(job.round_steps * job.batch, most)))
-        if not self._speeds:  # a site fetches a whole shard anyway
+        if not self.are_known:  # a site fetches a whole shard anyway
             probe = max(PROBE_STEPS * job.batch, min(order.shard_samples, order.samples // among))
             return dict.fromkeys(sites, self._whole_batches(min(probe, most)))
         usual = median(self._speeds.values())

@@ -101,6 +101,10 @@ class SampleLedger:
         """The sites that have a lease for any round."""
         return tuple(self._leases)
 
+    def holders_until(self, round_: int) -> tuple[SiteId, ...]:
+        """The sites that have a lease for that round, or for an earlier one."""
+        return tuple(site for site, leases in self._leases.items() if min(leases) <= round_)
+
     def has_lease(self, site: SiteId, round_: int) -> bool:
         """Whether the site has samples for that round."""
         return round_ in self._leases.get(site, ())

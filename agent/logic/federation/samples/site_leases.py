@@ -12,6 +12,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import PrefetchShards
 from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import LEASES_TOLD_MAX, Volunteer
 from agent.wire.training_work import Lease, Span
 
@@ -62,15 +63,26 @@ class SiteLeases:
         self._awaited = value
         return ()
 
+    def following(self, round_: int) -> tuple[Span, ...]:
+        """Return the samples for the round after ``round_``, if the site may begin that one early."""
+        return self._newest.following if self._newest is not None and self._newest.round == round_ else ()
+
+    @property
+    def evaluates(self) -> bool:
+        """``Lease.evaluates``; a site with its own data always does."""
+        return self._newest is None or self._newest.evaluates
+
     def rest(self) -> None:
         """Ask no more: the site has what it needs, or does not train."""
         self._awaited, self._ask_at = None, NEVER
 
     def report(self, of_update: Iterable[Lease], epoch: int, round_: int) -> tuple[Lease, ...]:
         """Return the samples that the aggregator of ``epoch`` may not know this site to use in ``round_``."""
-        in_use = [*of_update, self.training, self._newest if self._given_at[0] < epoch else None]
+        in_use = [*of_update, self.training]
+        if self._newest is not None and self._given_at[0] < epoch:
+            in_use += [self._newest, Lease(self._newest.round + 1, self._newest.following)]
         by_round = {lease.round: Lease(lease.round, lease.spans) for lease in reversed(in_use) if lease and lease.spans}
-        recent = (lease for lease in by_round.values() if 0 <= round_ - lease.round <= self._job.staleness_max)
+        recent = (lease for lease in by_round.values() if may_count(self._job, lease, round_))
         return tuple(recent)[:LEASES_TOLD_MAX]
 
     def woke(self, now: float) -> None:
@@ -89,5 +101,10 @@ class SiteLeases:
         return self._ask_at
 
 
+def may_count(job: Job, lease: Lease, round_: int) -> bool:
+    """Whether an update from the lease may count in the open round ``round_``, or with overlap in the next."""
+    return round_ - job.staleness_max <= lease.round <= round_ + bool(job.overlap)
+
+
 def _shards(lease: Lease) -> tuple[int, ...]:
-    return tuple(dict.fromkeys((*(span.shard for span in lease.spans), *lease.ahead)))
+    return tuple(dict.fromkeys((*(span.shard for span in (*lease.spans, *lease.following)), *lease.ahead)))

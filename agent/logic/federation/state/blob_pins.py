@@ -19,6 +19,7 @@ from agent.logic.federation.state.job_register import Register
 from agent.logic.federation.state.job_register_transitions import Contributions, JobValue
 from agent.logic.federation.state.transfer_calls import KEEP_TIMEOUT_S, STILL_ARRIVING, ask_to_keep
 from agent.wire.mesh_calls import Declined, Done, Keep, Reply
+from agent.wire.round_results import RoundResult
 
 KEEPING_MAX = 64
 """Most ``Keep`` calls under way: an aggregator makes one to each member, and few aggregators run at once."""
@@ -258,6 +259,7 @@ class Replication:
         self._job, self._me, self._outbox, _ = env
         self._register, self._done = register, done
         self.blobs: tuple[Digest, ...] = ()
+        self.result: RoundResult | None = None
         self._is_open = False
         self._number = 0
         """Number of calls of ``begin`` and ``stop``: replies to earlier requests are ignored."""
@@ -270,10 +272,10 @@ class Replication:
         self._refusals = 0
         self._again_at = NEVER
 
-    def begin(self, blobs: tuple[Digest, ...], now: float) -> None:
-        """Have the committee keep these blobs, which are here."""
+    def begin(self, blobs: tuple[Digest, ...], now: float, result: RoundResult | None = None) -> None:
+        """Have the committee keep these blobs, which are here; ``result``: as in ``Keep``."""
         self.stop()
-        self.blobs, self._is_open = blobs, True
+        self.blobs, self.result, self._is_open = blobs, result, True
         self._kept, self._asking, self._refusals = {self._me}, set(), 0
         self._receiving, self.progressed_at = set(), now
         self.look_again(now)
@@ -318,7 +320,8 @@ class Replication:
             pause_s = RETRY.pause_s(self._refusals // len(self._register.members))
             self._again_at = min(self._again_at, now + pause_s)
 
-        ask_to_keep(self._outbox, site, Keep(self._job.id, self.blobs), asked_at, answered, is_wanted, on_arriving)
+        keep = Keep(self._job.id, self.blobs, result=self.result)
+        ask_to_keep(self._outbox, site, keep, asked_at, answered, is_wanted, on_arriving)
 
     def _end_if_kept(self, now: float) -> None:
         if self._is_open and self._register.voters().have(self._kept):

@@ -299,6 +299,13 @@ class LookAgain(Struct):
     """The operator has changed what the job may use here, so training that has failed is tried again."""
 
 
+class ParametersWanted(Struct):
+    """Makes the whole job's machine get its parameters for the region, because only it can compute them."""
+
+    digest: Digest
+    sources: tuple[SiteId, ...]
+
+
 class Observed(Struct):
     """An operator at this site looks at the job, which this site may not follow."""
 
@@ -338,6 +345,7 @@ JobEvent = (
     | FromWhole
     | FromRegion
     | LookAgain
+    | ParametersWanted
     | Observed
     | Woke
 )
@@ -676,7 +684,7 @@ class Tell(Struct):
     """Give ``event`` to the machine of another job at this site: a region's, or the whole job's."""
 
     job: JobId
-    event: FromWhole | FromRegion | LookAgain
+    event: FromWhole | FromRegion | LookAgain | ParametersWanted
 
 
 class Recovered(Struct):
