@@ -112,6 +112,16 @@ class NetworkCut:
     minority: frozenset[SiteId]
 
 
+@dataclass(frozen=True, slots=True)
+class Transfer:
+    """A blob that one site has fetched from another."""
+
+    ended_at: float
+    source: int
+    target: int
+    digest: Digest
+
+
 @dataclass(slots=True)
 class JobRecording:
     """Everything that a run has recorded for the checks."""
@@ -185,6 +195,13 @@ class JobRecording:
     """By site."""
     attempts: list[tuple[int, int, float, float]] = field(default_factory=list)
     """Site and round of each attempt on a shared dataset, its wait for shards, and its time of training."""
+    begun_early: list[tuple[int, int]] = field(default_factory=list)
+    """Site and round of each early attempt (``Train.then``)."""
+    taken_over: list[tuple[int, int]] = field(default_factory=list)
+    """Those that a ``Train`` has taken over."""
+    unevaluated: set[Digest] = field(default_factory=set)
+    """Updates whose sites were told not to evaluate."""
+    transfers: list[Transfer] = field(default_factory=list)
 
 
 def violations(evidence: JobRecording) -> list[str]:
@@ -490,7 +507,8 @@ def _metrics_of_sites(evidence: JobRecording) -> Iterator[str]:
         for entry in content.entries:
             if entry.round or entry.region:
                 continue
-            measured = () if evidence.is_secure else metrics_of(entry.site, content.base)
+            has_none = evidence.is_secure or entry.update in evidence.unevaluated
+            measured = () if has_none else metrics_of(entry.site, content.base)
             if entry.metrics != tuple((name, value) for name, value in measured if not math.isnan(value)):
                 yield f"round {number} tells other metrics of a site than it found"
 

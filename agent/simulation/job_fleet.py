@@ -517,6 +517,7 @@ class Fleet:
                 | job_events.Aggregate()
                 | job_events.AggregateRange()
                 | job_events.Join()
+                | job_events.ApplyResult()
                 | job_events.Export()
             ):
                 self._effects.work(site, effect)
@@ -530,7 +531,9 @@ class Fleet:
                 site.over.add(job.id)
             case job_events.Tell():
                 raise AssertionError("``SiteJobs`` passes these to the other machine")
-            case job_events.ReleaseTrainer() | job_events.Doubt() | job_events.CarryRemainder():
+            case job_events.ReleaseTrainer(job):
+                self._effects.early_attempts.drop(site, job.id)
+            case job_events.Doubt() | job_events.CarryRemainder():
                 pass
             case _:
                 self._sums.perform(site, effect)
@@ -617,6 +620,9 @@ def _simulated_job(
         regions=tuple(regions),
         local_rounds_max=scenario.local_rounds_max,
         ranges=scenario.ranges,
+        update_bits=scenario.update_bits,
+        result_bits=scenario.result_bits,
+        overlap=scenario.overlap,
         correction=scenario.correction,
         best="score",
         sites_per_round=scenario.sites_per_round,

@@ -107,6 +107,11 @@ class JobScenario:
     """Rate of each site's link, which carries one blob at a time; 0: fetches take a random time."""
     outer: Literal["none", "momentum"] = "none"
     ranges: int = 1
+    update_bits: Literal[32, 8, 4] = 32
+    result_bits: Literal[32, 8, 4] = 32
+    overlap: float = 0.0
+    miscalculating: tuple[int, ...] = ()
+    """Sites that get other bytes from a small result than all others."""
     correction: Literal["none", "scaffold"] = "none"
     has_code: bool = False
     """The job has its own code: one site has it at first, and each operator approves it some time later."""

@@ -11,7 +11,8 @@ from agent.logic.election.committee_selection import CommitteeCandidate
 from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.events import JobEvent, Metrics, Work
 from agent.logic.training.update_ranges import parts_of
-from agent.simulation.job_checks import carried_of, mean_of, metrics_of, named
+from agent.simulation.job_checks import Transfer, carried_of, mean_of, metrics_of, named
+from agent.simulation.job_early_attempts import EarlyAttempts
 from agent.simulation.job_shared_data import SimulatedShards
 from agent.simulation.job_site import FleetAccess, JobSite
 from agent.wire.catalog_documents import Job
@@ -22,6 +23,8 @@ PART = b"part\0"
 ONNX = b"onnx\0"
 RANGE = b"range\0"
 GROUP = RANGE + b"(0, 1) "
+RESULT = b"result\0"
+"""Start of a range of a small result."""
 
 
 def carries(job: Job) -> bool:
@@ -194,6 +197,7 @@ class SimulatedEffects:
         """The update of each part."""
         self._link_free_at: dict[int, float] = {}
         self._shards = SimulatedShards(fleet, fleet.scenario.shared) if fleet.scenario.shared else None
+        self.early_attempts = EarlyAttempts(fleet)
 
     def hold(self, site: JobSite, digest: Digest, data: bytes) -> None:
         """The blob is on the disk of ``site``."""
@@ -209,28 +213,33 @@ class SimulatedEffects:
         boot = site.boot_epoch
         fails = self.fails(self._fleet.scenario.fetch_failure)
 
-        def has_source() -> bool:
-            return any(
-                other.is_up
+        def find_source() -> JobSite | None:
+            offering = (
+                other
+                for other in (self._fleet.sites[self._fleet.index[source]] for source in sources)
+                if other.is_up
                 and digest in other.blobs
                 and other.labels.allows(digest, site.id)
                 and self._fleet.network.is_connected(site.index, other.index)
                 and not self._fleet.network.paused_until(other.index)
-                for other in (self._fleet.sites[self._fleet.index[source]] for source in sources)
             )
+            return next(offering, None)
 
         def end() -> None:
             if not self._fleet.lives(site, boot):
                 return
             site.arriving.discard(digest)
-            if digest in site.blobs or (has_source() and not fails):
+            if digest not in site.blobs and not fails and (source := find_source()):
                 site.blobs.add(digest)
+                transfer = Transfer(self._fleet.network.now, source.index, site.index, digest)
+                self._fleet.evidence.transfers.append(transfer)
+            if digest in site.blobs:
                 self._fleet.later(site, self._fleet.network.now, job_events.BlobStored(digest))
             else:
                 missing = job_events.BlobFailed(digest, "no source")
                 self._fleet.later(site, self._fleet.network.now, missing)
 
-        if self._fleet.scenario.link_bytes_per_s and has_source():
+        if self._fleet.scenario.link_bytes_per_s and find_source():
             site.arriving.add(digest)
         self._fleet.network.call_at(self._fleet.network.now + takes_s, end)
 
@@ -267,6 +276,7 @@ class SimulatedEffects:
         """Train for a random time; the attempt may fail, or make an update that spoils every mean."""
         attempt = self._shards and self._shards.train(site, effect)
         takes_s = attempt.takes_s if attempt else self._training_s()
+        takes_s -= self.early_attempts.take_over(site, effect, takes_s)
         boot = site.boot_epoch
         has_failed = self.fails(self._fleet.scenario.attempt_failure)
         has_failed = self._is_wrong_start(site, effect) or has_failed
@@ -292,6 +302,8 @@ class SimulatedEffects:
             if attempt:
                 samples, evidence = len(attempt.used), self._fleet.evidence
                 evidence.used[digest], evidence.tokens[digest] = attempt.used, attempt.work.amount
+            if not effect.evaluates:
+                self._fleet.evidence.unevaluated.add(digest)
             self._update_of.update(dict.fromkeys(parts, digest))
             origin = (site.id, effect.round, effect.base, samples)
             self._fleet.books[effect.job.id].updates[digest] = origin
@@ -303,7 +315,8 @@ class SimulatedEffects:
                 self.hold(site, digest, data)
                 self._fleet.feed(site, job_events.BlobStored(digest))
             if self._fleet.lives(site, boot):
-                metrics = metrics_of(site.id, effect.base)
+                self.early_attempts.begin(site, effect)
+                metrics = metrics_of(site.id, effect.base) if effect.evaluates else ()
                 trained = job_events.Trained(
                     effect.round, effect.base, digest, samples, metrics, parts, key=data if is_secure else b""
                 )
@@ -378,6 +391,7 @@ class SimulatedEffects:
 
     def evaluate(self, site: JobSite, effect: job_events.Evaluate | job_events.Check) -> None:
         """Evaluate parameters, or their export, on the site's hold-out."""
+        self.early_attempts.drop(site, effect.job.id)
         boot = site.boot_epoch
 
         def end() -> None:
@@ -403,6 +417,9 @@ class SimulatedEffects:
         data, culprits = self._result(effect)
         if isinstance(effect, (job_events.Initialise, job_events.Export)):
             self._check_code(site, effect.job)
+            self.early_attempts.drop(site, effect.job.id)
+        if isinstance(effect, job_events.ApplyResult) and site.index in self._fleet.scenario.miscalculating:
+            data += b" of site %d" % site.index
         unheld = [digest for digest in _inputs(effect) if digest not in site.blobs]
         if unheld:
             kind = type(effect).__name__
@@ -421,8 +438,7 @@ class SimulatedEffects:
             self.hold(site, digest, data)
             self._fleet.feed(site, job_events.BlobStored(digest))
             left = None
-            makes_round = isinstance(effect, (job_events.Aggregate, job_events.Join))
-            if makes_round and carries(effect.job):
+            if _makes_parameters(effect) and carries(effect.job):
                 left = named(carried_of(data))
                 self.hold(site, left, carried_of(data))
                 self._fleet.feed(site, job_events.BlobStored(left))
@@ -444,6 +460,8 @@ class SimulatedEffects:
                 bad = set(self._poisoned.values())
                 culprits = tuple(update.part for update in effect.updates if update.part in bad)
                 weighted = [term for update in effect.updates for term in self._terms(update, effect.base)]
+                if effect.job.has_small_results:
+                    return _range_of(RESULT, (0, 1), effect.base, weighted), culprits
                 return mean_of(effect.base, weighted, effect.carried), culprits
             case job_events.AggregateRange():
                 bad = set(self._poisoned.values())
@@ -455,19 +473,23 @@ class SimulatedEffects:
                     (update, summand.weight, summand.started_from)
                     for summand, update in zip(effect.updates, updates, strict=True)
                 ]
-                part = f"{effect.part} "
                 numbers = {self._number(update.part) for update in effect.updates}
                 assert numbers == {effect.part[0]}, "every update's part of that number"
-                return RANGE + part.encode() + repr((effect.base, sorted(weighted, key=repr))).encode(), culprits
-            case job_events.Join():
+                kind = RESULT if effect.job.has_small_results and parts_of(effect.job) > 1 else RANGE
+                return _range_of(kind, effect.part, effect.base, weighted), culprits
+            case job_events.Join() | job_events.ApplyResult():
+                kind = RESULT if effect.job.has_small_results else RANGE
+                assert effect.job.has_small_results == isinstance(effect, job_events.ApplyResult)
                 blobs = [self._fleet.evidence.blobs[digest] for digest in effect.ranges]
-                headed = [blob.removeprefix(RANGE).decode().split(") ", 1) for blob in blobs]
+                headed = [blob.removeprefix(kind).decode().split(") ", 1) for blob in blobs]
                 count = len(blobs)
                 if [part for part, _ in headed] != [f"({n}, {count}" for n in range(count)]:
                     self._fleet.evidence.unheld.append("other ranges were joined than those of a mean")
                 if len({counted for _, counted in headed}) != 1:
                     self._fleet.evidence.unheld.append("ranges of several means were joined")
                 base, weighted = literal_eval(headed[0][1])
+                if base != effect.base:
+                    self._fleet.evidence.unheld.append("ranges were applied to other parameters than their round's")
                 return mean_of(base, weighted, effect.carried), ()
             case job_events.Export():
                 return ONNX + effect.parameters, ()
@@ -487,11 +509,24 @@ class SimulatedEffects:
         return int(data.removeprefix(PART).split(b" ")[0]) if data.startswith(PART) else 0
 
 
+def _range_of(
+    kind: bytes, part: tuple[int, int], base: Digest, weighted: Sequence[tuple[Digest, int, Digest | None]]
+) -> bytes:
+    """A range of a mean, whose bytes name exactly what went into it."""
+    return kind + f"{part} {(base, sorted(weighted, key=repr))!r}".encode()
+
+
+def _makes_parameters(effect: Work) -> bool:
+    if effect.job.has_small_results:
+        return isinstance(effect, job_events.ApplyResult)
+    return isinstance(effect, job_events.Aggregate | job_events.Join)
+
+
 def _inputs(effect: Work) -> list[Digest]:
     match effect:
         case job_events.Initialise():
             return []
-        case job_events.Join():
+        case job_events.Join() | job_events.ApplyResult():
             joined = (effect.base, *effect.ranges, effect.carried)
             return [blob for blob in joined if blob is not None]
         case job_events.AggregateRange():

@@ -21,7 +21,7 @@ from agent.simulation.secure_sums.effects import MASKED
 
 JUMP_S = 1e7
 """Wall clocks jump by up to four months when a site was stopped."""
-KINDS = (b"update\0", b"part\0", b"range\0", b"carried\0", b"mean\0", b"initial\0", MASKED)
+KINDS = (b"update\0", b"part\0", b"range\0", b"result\0", b"carried\0", b"mean\0", b"initial\0", MASKED)
 
 
 @dataclass(slots=True)
@@ -177,7 +177,7 @@ class JobWorld(Fleet):
         data = {digest: self.evidence.blobs[digest] for digest in sorted(site.blobs - result)}
         kinds = Counter(blob.split(b"\0", 1)[0] for blob in data.values() if blob.startswith(KINDS))
         kinds[b"update"] += sum(bool(book.updates.keys() & data) for book in self.books.values())
-        served = (b"update", b"part", b"range", b"carried", b"masked")
+        served = (b"update", b"part", b"range", b"result", b"carried", b"masked")
         if any(kinds[kind] for kind in served) or kinds[b"mean"] + kinds[b"initial"] > 1:
             self.evidence.leftovers.append(f"site {site.index} keeps {dict(kinds)}")
 

@@ -148,6 +148,9 @@ class Work:
                 result = job.Evaluated(effect.parameters, METRICS)
             case job.Check():
                 result = job.Checked(effect.model, "agrees")
+            case job.ApplyResult(token, _, _, base, ranges):
+                assert {base, *ranges} <= process.host.blobs, "a site applies only what it has"
+                result = job.WorkDone(token, self.make(process, (base, ranges)), BLOB_BYTES)  # alike at all sites
             case _:
                 if isinstance(effect, job.Aggregate | job.AggregateRange):
                     parts = {summand.part for summand in effect.updates}
