@@ -30,13 +30,13 @@ OTHER_RENAMES = {
     "features/launcher/drivers/launched_round.py": 1,
     "features/language/workers/convert/model_builder.py": 1,
     "workers/training/hugging_face/publishing.py": 1,
-    "drivers/blobs/file_writing.py": 2,  # from here on: the new name is the change
+    "drivers/blobs/file_writing.py": 3,  # from here on: the new name is the change
     "features/streams/drivers/outbox.py": 1,
     "drivers/database/sqlite_files.py": 1,
     "drivers/database/store_downgrade.py": 1,
     "drivers/database/store_opening.py": 2,
     "drivers/telemetry/recent_log.py": 1,
-    "drivers/training/privacy_filter_process.py": 1,
+    "drivers/training/privacy_filter_process.py": 2,
     "installer/installer.py": 1,
 }
 OTHER_SYNCS = {

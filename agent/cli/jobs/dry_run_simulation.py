@@ -248,8 +248,16 @@ class JobDryRun:
         weighted = [
             WeightedUpdate(update.update, weight) for update, weight in zip(updates, weights_of(updates), strict=True)
         ]
-        averaging = trainers.aggregation.aggregate(self._jobs[0], number, weighted, base, start.carried)
+        averaging = self._average(number, weighted, start)
         return await self._at(0, averaging), {site: result.samples for site, result in results.items()}
+
+    async def _average(self, number: int, updates: Sequence[WeightedUpdate], start: Aggregated) -> Aggregated:
+        """Compute the parameters that a cluster gets; those do not depend on how many sites share the work."""
+        job, aggregation = self._jobs[0], self._trainers.aggregation
+        mean = await aggregation.aggregate(job, number, updates, start.parameters, start.carried)
+        if not job.has_small_results:
+            return mean
+        return await aggregation.apply_result(job, number, [mean.parameters], start.parameters, start.carried)
 
     async def _evaluate(self, parameters: Path) -> Metrics:
         found = await self._everywhere(

@@ -19,6 +19,7 @@ from agent.drivers.mesh.gossip_transport import GossipSocket
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.new_row_counts import NewRowCounts
+from agent.drivers.training.privacy_filter_process import find_parts
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.errors import AtollError, Corruption, DiskFull, OutcomeUnknown, Unreachable
@@ -737,13 +738,18 @@ class EffectRunner:
         if most == 1:
             return await self._blobs.put_file(path), ()
         stored: list[Digest] = []
+        put: Callable[[Path, range], Awaitable[Digest]]
         try:
-            for chunks in cut((await asyncio.to_thread(path.stat)).st_size, most):
-                stored.append(await self._blobs.put_file(path, chunks))  # noqa: PERF401 - one may fail
+            if the_job.is_quantized:
+                put, parts = self._blobs.put_part, await asyncio.to_thread(find_parts, path)
+            else:
+                put, parts = self._blobs.put_file, cut((await asyncio.to_thread(path.stat)).st_size, most)
+            for part in parts:
+                stored.append(await put(path, part))  # noqa: PERF401 - one may fail
             digest = await self._blobs.put_bytes(pack(UpdateParts(tuple(stored))))
         except (AtollError, OSError):
-            for part in stored:  # useless without the others
-                await self._forget(part)
+            for blob in stored:  # useless without the others
+                await self._forget(blob)
             raise
         return digest, tuple(stored)
 

@@ -31,7 +31,15 @@ from typing import Final
 from agent.drivers.blobs.chunk_sources import ChunkSource
 from agent.drivers.blobs.fetch import BlobFetch
 from agent.drivers.blobs.fetch_progress import FetchProgress
-from agent.drivers.blobs.file_writing import BlobFiles, IncomingBlob, PartialFile, absent, file_chunks, name_of
+from agent.drivers.blobs.file_writing import (
+    BlobFiles,
+    IncomingBlob,
+    PartialFile,
+    absent,
+    file_bytes,
+    file_chunks,
+    name_of,
+)
 from agent.drivers.blobs.layout_files import LayoutFiles
 from agent.drivers.blobs.manifest_cache import ManifestCache
 from agent.drivers.blobs.model_space import ModelSpace
@@ -300,6 +308,10 @@ class BlobStore:
             StoreFault: the disk is full or broken; nothing is left behind.
         """
         return self._stored(*await asyncio.to_thread(self._put, file_chunks(path, chunks)))
+
+    async def put_part(self, path: Path, wanted: range) -> Digest:
+        """As ``put_file``, for these bytes of the file."""
+        return self._stored(*await asyncio.to_thread(self._put, file_bytes(path, wanted)))
 
     async def move_file(self, path: Path) -> Digest:
         """As ``put_file``, but the file is gone afterwards. If possible it becomes the blob, which saves a copy."""

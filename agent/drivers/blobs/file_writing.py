@@ -474,6 +474,11 @@ def _has_holes(path: Path) -> bool:
 
 def file_chunks(path: Path, wanted: range | None = None) -> Iterator[bytes]:
     """Yield the chunks of a regular file; ``NotFound`` or ``Refused`` if it cannot be read."""
+    return file_bytes(path, None if wanted is None else range(wanted.start * CHUNK_BYTES, wanted.stop * CHUNK_BYTES))
+
+
+def file_bytes(path: Path, wanted: range | None) -> Iterator[bytes]:
+    """Yield these bytes (None: all) of a regular file, a chunk's length at a time; errors as ``file_chunks``."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -484,9 +489,9 @@ def file_chunks(path: Path, wanted: range | None = None) -> Iterator[bytes]:
         os.close(descriptor)
         raise Refused(f"{path.name} is not a regular file")
     with os.fdopen(descriptor, "rb") as stream:
-        stream.seek(0 if wanted is None else wanted.start * CHUNK_BYTES)
-        for _ in count() if wanted is None else wanted:
-            if not (chunk := stream.read(CHUNK_BYTES)):
+        stream.seek(0 if wanted is None else wanted.start)
+        for at in count() if wanted is None else wanted[::CHUNK_BYTES]:
+            if not (chunk := stream.read(CHUNK_BYTES if wanted is None else min(CHUNK_BYTES, wanted.stop - at))):
                 return
             yield chunk
 

@@ -5,13 +5,15 @@ The gate's files lie beside the trainer's ``work`` folder, so the job's code can
 
 import asyncio
 import contextlib
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
-from agent.drivers.system.state_files import move_into_place
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.logic.training.privacy_filter_messages import Released, ReleaseUpdate
+from agent.logic.training.quantized_range_header import find_ranges
 from agent.wire.catalog_documents import Job
 
 RELEASE_S_MAX = 3600.0
@@ -59,8 +61,8 @@ class PrivacyFilter:
             async with self.process(job) as worker:
                 request = ReleaseUpdate(job, round_, is_noiseless)
                 await worker.ask(request, given, expect=Released, timeout_s=RELEASE_S_MAX)
-            if job.is_quantized:  # after a power cut it must not hold the update, which it held first
-                await asyncio.to_thread(move_into_place, left, folder / f"{REMAINDER}-{round_}")
+            if job.is_quantized:  # not flushed: after a power cut, the parts that are lost read as zeros
+                await asyncio.to_thread(left.replace, folder / f"{REMAINDER}-{round_}")
         return update
 
     def carry_rounding_error(self, job: Job, round_: int) -> None:
@@ -71,6 +73,12 @@ class PrivacyFilter:
         folder = self._folder(job.id)
         with contextlib.suppress(OSError):  # without it, one rounding error stays in the model
             (folder / f"{REMAINDER}-{round_}").replace(folder / REMAINDER)
+
+
+def find_parts(update: Path) -> list[range]:
+    """Return the bytes of each part of a quantized update that the gate has cut."""
+    with opened(update) as descriptor:
+        return [place for _, place in find_ranges(partial(os.pread, descriptor), os.fstat(descriptor).st_size)]
 
 
 def _make_room(update: Path, round_: int) -> None:

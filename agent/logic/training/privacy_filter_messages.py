@@ -13,6 +13,7 @@ class ReleaseUpdate(Struct):
 
     Descriptors: what the trainer has written, the round's parameters, and the file for the update. With ``update_bits``
     also the file for what rounding leaves over, and the same file of the last counted update, if there is one.
+    A quantized update that is cut has its parts in a row (``quantized_range_header``).
     """
 
     job: Job

@@ -12,6 +12,14 @@ def parts_of(job: Job) -> int:
     return 1 if job.regions else job.ranges
 
 
+def has_ranged_updates(job: Job) -> bool:
+    """Whether a job's updates are quantized ranges (``quantized_range_header``), even if there is only one.
+
+    Other quantized updates have the format that older sites know, in which values are rounded in other blocks.
+    """
+    return job.is_quantized and (parts_of(job) > 1 or job.has_small_results)
+
+
 def cut(size: int, parts: int) -> list[range]:
     """Return the chunks of each part of a file of ``size`` bytes > 0; fewer parts if it has fewer chunks."""
     chunks = -(-size // CHUNK_BYTES)

@@ -3,8 +3,9 @@
 It is confined and opens no files: it gets descriptors of the updates and of the result file.
 """
 
+import os
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import cached_property, partial
 from importlib import import_module
 from pkgutil import iter_modules
 from typing import Final
@@ -18,6 +19,7 @@ from agent.foundation.errors import UsageError
 from agent.logic.training.aggregation_messages import (
     FROM_AGGREGATION,
     TO_AGGREGATION,
+    ApplyRanges,
     Averaged,
     BeginMean,
     FinishMean,
@@ -31,10 +33,12 @@ from agent.logic.training.masking_messages import AddWords, UnmaskSum
 from agent.logic.training.parameter_header import CONTROL
 from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.logic.training.trainer_messages import ForkRequest, TrainerReady
-from agent.logic.training.update_ranges import cut
+from agent.logic.training.update_ranges import cut, has_ranged_updates, parts_of
 from agent.wire.catalog_documents import RANGES_MAX, Job
 from agent.workers.aggregation import rules
+from agent.workers.aggregation.applied_change import AppliedChange
 from agent.workers.aggregation.blockwise import BlockHandler, Place, blocks, make_all, make_range, within
+from agent.workers.aggregation.float_mode import require_ieee_arithmetic
 from agent.workers.aggregation.joined_ranges import JoinedRanges
 from agent.workers.aggregation.outer_optimizer import OuterOptimizer, state_outline
 from agent.workers.aggregation.parameter_files import (
@@ -44,11 +48,13 @@ from agent.workers.aggregation.parameter_files import (
     create,
     head_of,
     mapped,
+    max_magnitude,
     parse,
     read,
     with_controls,
 )
-from agent.workers.aggregation.quantized_updates import is_quantized
+from agent.workers.aggregation.quantized_ranges import RangeLayout, is_quantized_range
+from agent.workers.aggregation.quantized_updates import UpdateLayout, is_quantized
 from agent.workers.aggregation.rule import Rule
 from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.aggregation.update_protection import UpdateProtection
@@ -84,6 +90,7 @@ class AggregationWorker:
         Raises:
             AtollError: the request failed; an update that was being included is not counted.
         """
+        require_ieee_arithmetic()
         try:
             return self._answer(message, descriptors)
         except InvalidUpdates as error:
@@ -104,6 +111,8 @@ class AggregationWorker:
                 return Averaged(self._take_round().finish_range(out))
             case JoinRanges(), [out, *state]:
                 return Averaged(self._take_round().join(out, state))
+            case ApplyRanges(), [out, *state]:
+                return Averaged(self._take_round().apply(out, state))
             case AddWords(), [_, *_]:
                 PROTECTION.add_words(descriptors)
             case UnmaskSum() as request, [_, _, _, _]:
@@ -127,7 +136,10 @@ class _Round:
 
     def __init__(self, begin: BeginMean, base: Stored | None, threads: int) -> None:
         self._job, self._base, self._threads = begin.job, base, threads
+        self._number = begin.round
         self._has_controls = begin.job.correction != "none"
+        if begin.job.has_small_results and (self._has_controls or begin.job.optional_recipe):
+            raise UsageError("result_bits goes neither with control variates nor with trees", mend="remove it")
         like = with_controls(base) if base is not None and self._has_controls else base
         self._updates = Updates(base, like)
         self._chunks = _chunks_of(self._updates.like, begin) if begin.parts else None
@@ -136,8 +148,11 @@ class _Round:
 
     def include(self, update: int, samples: int, started_from: Stored | None) -> None:
         content = mapped(update)
-        if self._job.is_quantized and is_quantized(content):
-            self._updates.include_quantized(content, self._job.update_bits, samples)
+        if has_ranged_updates(self._job) and is_quantized_range(content):
+            layout = self._update_ranges
+            self._updates.include_quantized(layout.read([content], self._chunks or layout.chunks), samples)
+        elif self._job.is_quantized and not has_ranged_updates(self._job) and is_quantized(content):
+            self._updates.include_quantized(self._whole_updates.read(content), samples)
         elif self._chunks is None:
             self._updates.include(parse(content), samples, started_from)
         else:
@@ -150,20 +165,65 @@ class _Round:
 
     def finish(self, out: int, state: list[int]) -> Averaged:
         rule = self._rule()
-        return Averaged(self._write(rule, out, state), outliers=rule.outliers)
+        size = self._write_change(rule, out) if self._job.has_small_results else self._write(rule, out, state)
+        return Averaged(size, outliers=rule.outliers)
 
     def finish_range(self, out: int) -> int:
         assert self._chunks is not None, "begun with parts"
+        if self._job.has_small_results and parts_of(self._job) > 1:
+            return self._write_change(self._rule(), out)
         return make_range(self._rule(), self._chunks, out, self._threads)
 
     def join(self, out: int, state: list[int]) -> int:
-        return self._write(JoinedRanges(self._updates.like, self._job, self._ranges), out, state)
+        if self._job.has_small_results and parts_of(self._job) > 1:
+            self._result_ranges.join(self._ranges, out)
+            return os.fstat(out).st_size
+        rule = JoinedRanges(self._updates.like, self._job, self._ranges)
+        return self._write_change(rule, out) if self._job.has_small_results else self._write(rule, out, state)
+
+    def apply(self, out: int, state: list[int]) -> int:
+        if not self._job.has_small_results:
+            raise UsageError("a job without result_bits has no result to apply")
+        change = self._result_ranges.read(self._ranges, self._result_ranges.chunks)
+        return self._write(AppliedChange(self._required_base(), self._job, change), out, state)
+
+    @cached_property
+    def _whole_updates(self) -> UpdateLayout:
+        return UpdateLayout(self._required_base(), self._job.update_bits)
+
+    @cached_property
+    def _update_ranges(self) -> RangeLayout:
+        return RangeLayout(self._required_base(), self._job, self._number, is_result=False)
+
+    @cached_property
+    def _result_ranges(self) -> RangeLayout:
+        return RangeLayout(self._required_base(), self._job, self._number, is_result=True)
+
+    def _required_base(self) -> Stored:
+        if self._base is None:
+            raise UsageError("a quantized change needs the round's parameters")
+        return self._base
 
     def _rule(self) -> Rule:
         """Return the rule that combines the updates."""
         if not self._updates.weights:
             raise UsageError("a round without updates has no mean")
         return RULES[self._job.rule](self._updates, self._job)
+
+    def _write_change(self, rule: Rule, out: int) -> int:
+        """Write the quantized change from the round's parameters to the rule's result, as one range."""
+        base, chunks = self._required_base(), self._chunks or self._result_ranges.chunks
+        result = self._result_ranges.create(out, [chunks])
+
+        def take(at: slice, block: Floats) -> None:
+            if max_magnitude(block) == np.inf:
+                raise rule.updates.not_finite(at)
+            block -= base.values[at]
+            for piece in result.pieces(at):
+                result.write(piece, block[piece.start - at.start :][: piece.size])
+
+        make_all(rule, blocks(base, chunks), self._threads, take=take)
+        return os.fstat(out).st_size
 
     def _write(self, rule: Rule, out: int, state: list[int]) -> int:
         """Apply the outer optimizer; write the parameters, and the state for the next round if the job has one."""

@@ -7,7 +7,7 @@ Running statistics of normalisation layers are not learned, and a step beyond th
 negative. They become the mean, as without an optimizer.
 
 The state is float32 and is committed with the round's parameters. An optimizer may use only single IEEE 754 operations,
-each rounded once, so that another aggregator continues with identical bits.
+each rounded once, so that another aggregator continues with identical bits, and all sites apply a small result alike.
 """
 
 from abc import abstractmethod
@@ -18,6 +18,7 @@ import numpy as np
 from agent.foundation.errors import Malformed
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import (
+    STATISTICS,
     Floats,
     Parameters,
     Stored,
@@ -29,8 +30,6 @@ from agent.workers.aggregation.parameter_files import (
 from agent.workers.aggregation.rule import Buffers, Rule
 
 MOMENTUM = "momentum/"
-STATISTICS = ("running_mean", "running_var", "num_batches_tracked")
-"""Last parts of the names that PyTorch gives to running statistics."""
 
 State = dict[str, Floats]
 """A block of each part of the state, by the prefix of its tensors' names."""
@@ -90,12 +89,12 @@ class OuterOptimizer(Rule):
         if not mean.size:
             return
         try:
-            with np.errstate(over="ignore", invalid="ignore"):  # ``_step`` checks
-                self._step(slice(at.start, at.start + mean.size), mean)
+            with np.errstate(over="ignore", invalid="ignore"):  # ``_move`` checks
+                self._move(slice(at.start, at.start + mean.size), mean, buffers)
         except Malformed as fault:
             raise self.updates.blame(at, fault) from None
 
-    def _step(self, at: slice, mean: Floats) -> None:
+    def _move(self, at: slice, mean: Floats, buffers: Buffers) -> None:
         """Turn the mean of the values ``at`` into the round's parameters, in place."""
         base, size = self._base.values[at], self._base.values.size
         places = {
@@ -103,7 +102,7 @@ class OuterOptimizer(Rule):
             for number, (prefix, _) in enumerate(self._first)
         }
         state = {prefix: self._previous(places[prefix], first) for prefix, first in self._first}
-        moved = self.direction(mean - base, state) * np.float32(self.job.outer_rate)
+        moved = self.direction(self._inner.step(mean, base, buffers), state) * np.float32(self.job.outer_rate)
         moved += base
         # Other parts of the state may be squares, which exceed the limit of a parameter.
         is_bounded = max_magnitude(moved) < np.inf and max_magnitude(state[MOMENTUM]) < np.inf

@@ -37,6 +37,8 @@ VALUE_MAX = 1e15
 outer optimizer's state."""
 CHECK_ELEMENTS = 1 << 18
 """Elements checked at a time: 1 MiB fits into the second-level cache."""
+STATISTICS = ("running_mean", "running_var", "num_batches_tracked")
+"""Last parts of the names that PyTorch gives to running statistics."""
 _MADV_POPULATE_READ = 22
 """Linux ``include/uapi/asm-generic/mman-common.h``."""
 

@@ -29,6 +29,8 @@ class Buffers:
         self.total = np.empty(BLOCK_VALUES, np.int64)
         self.share = np.empty(BLOCK_VALUES, np.float32)
         self.result = np.empty(BLOCK_VALUES, np.float32)
+        self.change: Floats = np.empty(0, np.float32)
+        """For a rule that keeps a block's change from ``aggregate`` until ``step``."""
 
 
 class Rule(ABC):
@@ -54,3 +56,7 @@ class Rule(ABC):
             InvalidUpdates: the round is computed again without these (``Updates.not_finite``, ``Updates.blame``).
             Malformed: the round has no result.
         """
+
+    def step(self, mean: Floats, base: Floats, buffers: Buffers) -> Floats:  # noqa: ARG002 - for subclasses
+        """Return the change from ``base`` to the block ``mean``, which ``aggregate`` has just made with ``buffers``."""
+        return mean - base

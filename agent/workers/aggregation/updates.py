@@ -21,7 +21,7 @@ from agent.workers.aggregation.parameter_files import (
     name_at,
     not_finite,
 )
-from agent.workers.aggregation.quantized_updates import QuantizedChange
+from agent.workers.aggregation.quantization import QuantizedValues
 
 SAMPLES_BITS_MAX = 36
 """With more samples the integer sums of ``rules.mean`` would be coarser than float32."""
@@ -61,13 +61,15 @@ class _Update:
 
 @dataclass(frozen=True, slots=True)
 class _QuantizedUpdate:
-    change: QuantizedChange
+    change: QuantizedValues
     base: ParameterSpan
 
     def values(self, at: slice) -> Floats:
         """Return a block of the change, added to the round's parameters."""
+        values = self.change.block(at)
         with np.errstate(over="ignore", invalid="ignore"):  # infinity is refused later
-            return self.change.block(at) + self.base.block(at)
+            values += self.base.block(at)
+        return values
 
     def prefetch(self, at: slice) -> None:
         self.base.prefetch(at)
@@ -115,11 +117,9 @@ class Updates:
         self._include(update.row, samples, started_from)
         self._like = self._like or update
 
-    def include_quantized(self, update: memoryview, bits: int, samples: int) -> None:
+    def include_quantized(self, change: QuantizedValues, samples: int) -> None:
         """As ``include``, for an update of fewer bits. It is a change, so it counts the same way if it is late."""
-        if self._base is None:
-            raise UsageError("a quantized update needs the round's parameters")
-        change = QuantizedChange(update, self._base, bits)
+        assert self._base is not None, "they have given the change its layout"
         self._add(_QuantizedUpdate(change, self._base.row), samples)
 
     def include_part(self, update: memoryview, chunks: range, samples: int, started_from: Stored | None = None) -> None:

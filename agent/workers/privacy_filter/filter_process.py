@@ -1,5 +1,7 @@
 """The gate's process. It is confined and opens no files: it gets descriptors."""
 
+from functools import partial
+
 import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
@@ -11,7 +13,7 @@ from agent.workers.privacy_filter.release import PROTECTION, release
 from agent.workers.sandbox.sandbox import confine
 
 
-def answer(message: object, descriptors: list[int]) -> object:
+def answer(message: object, descriptors: list[int], threads: int = 1) -> object:
     """Return the reply to ``message``.
 
     Raises:
@@ -19,7 +21,7 @@ def answer(message: object, descriptors: list[int]) -> object:
     """
     match message:
         case ReleaseUpdate():
-            release(message, *descriptors)
+            release(message, *descriptors, threads=threads)
             return Released()
         case MaskUpdate():
             PROTECTION.mask_update(message, descriptors)
@@ -32,4 +34,4 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     """Confine the process, then serve ``channel`` until it closes; called after the fork."""
     sandbox = confine(read=(), memory_bytes=wanted.memory_bytes or None)
     channel.send(FROM_GATE.pack(TrainerReady(f"numpy {np.__version__}", sandbox)))
-    serve_requests(channel, TO_GATE, FROM_GATE, answer)
+    serve_requests(channel, TO_GATE, FROM_GATE, partial(answer, threads=wanted.threads))

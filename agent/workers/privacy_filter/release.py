@@ -23,16 +23,25 @@ from agent.workers.aggregation.parameter_files import (
     read,
     with_controls,
 )
-from agent.workers.aggregation.quantized_updates import write_quantized
 from agent.workers.aggregation.update_protection import UpdateProtection
+from agent.workers.privacy_filter.rounding import create_update, write_change
 
 NOT_FINITE = "the update is not finite: training diverged"
 PROTECTION: Final = load_part(UpdateProtection)()
 """Imported before the process is confined."""
 
 
-def release(request: ReleaseUpdate, trained: int, base: int, out: int, left: int = -1, left_before: int = -1) -> None:
-    """Write the update to ``out``; the arguments are the descriptors of ``ReleaseUpdate``.
+def release(
+    request: ReleaseUpdate,
+    trained: int,
+    base: int,
+    out: int,
+    left: int = -1,
+    left_before: int = -1,
+    *,
+    threads: int = 1,
+) -> None:
+    """Write the update to ``out``; the numbers before ``threads`` are the descriptors of ``ReleaseUpdate``.
 
     Raises:
         Malformed: the trainer's file does not fit the round's parameters.
@@ -47,7 +56,11 @@ def release(request: ReleaseUpdate, trained: int, base: int, out: int, left: int
             PROTECTION.check_range(copy, start, job.privacy.change_max)
         return
     before = None if left_before < 0 else _remainder(left_before, start)
-    write_quantized(_checked_copy(update, left), start, before, job.update_bits, request.round, out)
+    rounded, remainder = create_update(job, request.round, start, out), create(start, left)
+    try:
+        write_change(update, start, before, rounded, remainder, threads)
+    except Malformed as error:
+        raise _diverged(error) from None
 
 
 def _protected(request: ReleaseUpdate, base: Stored, trained: memoryview) -> Parameters:
@@ -67,8 +80,12 @@ def _checked_copy(update: Parameters, descriptor: int) -> Stored:
     try:
         check_finite(copy)
     except Malformed as error:
-        raise AttemptFailed(NOT_FINITE, why=error.what, mend="lower learning_rate", summary=NOT_FINITE) from None
+        raise _diverged(error) from None
     return copy
+
+
+def _diverged(error: Malformed) -> AttemptFailed:
+    return AttemptFailed(NOT_FINITE, why=error.what, mend="lower learning_rate", summary=NOT_FINITE)
 
 
 def _remainder(descriptor: int, base: Stored) -> Stored | None:

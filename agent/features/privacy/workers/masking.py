@@ -18,8 +18,8 @@ from agent.features.privacy.logic.secure_sums.masks import Stream, key_stream, m
 from agent.foundation.errors import Malformed
 from agent.logic.training.masking_messages import Mask
 from agent.logic.training.trainer_messages import AttemptFailed
-from agent.workers.aggregation.outer_optimizer import STATISTICS, places_of
-from agent.workers.aggregation.parameter_files import Parameters, Stored, max_magnitude, name_at, not_finite
+from agent.workers.aggregation.outer_optimizer import places_of
+from agent.workers.aggregation.parameter_files import STATISTICS, Parameters, Stored, max_magnitude, name_at, not_finite
 
 Words: TypeAlias = NDArray[np.uint32]
 

@@ -17,7 +17,8 @@ from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.aggregation import AggregationWorker
 from agent.workers.aggregation.parameter_files import Parameters, Stored, mapped, parse
-from agent.workers.aggregation.quantized_updates import BLOCK, HEAD, QuantizedChange
+from agent.workers.aggregation.quantization import BLOCK
+from agent.workers.aggregation.quantized_updates import HEAD, UpdateLayout
 from agent.workers.privacy_filter.filter_process import answer
 from tests.unit.workers.stored_parameters import JOB, content, stored
 
@@ -114,7 +115,7 @@ def test_a_quantized_update_is_small_and_within_half_a_step_of_the_trained_value
 def test_any_part_of_a_quantized_update_reads_as_in_the_whole(file: File, bits: int) -> None:
     base = drawn(1)
     update, _ = released(file, replace(JOB, update_bits=bits), drawn(2).content, base)  # type: ignore[arg-type]
-    change = QuantizedChange(memoryview(update), base, bits)
+    change = UpdateLayout(base, bits).read(memoryview(update))
     whole = change.block(slice(0, base.values.size))
     for first in (0, 6, 7, 8, 262, 263, 519, 520, 521, 778, base.values.size - 1):
         for size in (1, 2, 255, 513):
