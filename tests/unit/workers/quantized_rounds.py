@@ -125,7 +125,7 @@ def fixed_parameters(seed: str) -> bytes:
         ("e.subnormal", (3, 101), 0),
     ):
         bits = np.frombuffer(hashlib.shake_128(f"{seed} {name}".encode()).digest(4 * int(np.prod(shape))), "<u4")
-        tensors[name] = ((bits & 0x81FF_FFFF) + (exponent << 23)).view(np.float32).reshape(shape)
+        tensors[name] = ((bits & 0x807F_FFFF) + (exponent << 23)).view(np.float32).reshape(shape)
     return content(Parameters("r/8", tensors))
 
 

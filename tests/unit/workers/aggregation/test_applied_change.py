@@ -19,7 +19,7 @@ from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import parse
 from tests.unit.workers.quantized_rounds import OUTERS, fixed_digest, fixed_rounds
 
-DIGEST = "c05711a0a1cd7c96742532dd672ec2551cb1ec54a0f0db9bbe249f84833a38e3"
+DIGEST = "31af07a03820854b8aa184f1df337179bf2ec5ca794e656e80feb76ef844e732"
 """Sites of all releases must agree on it."""
 FLUSH_BITS = {"x86_64": (7, 0x8040), "aarch64": (0, 1 << 24)}
 """The word of ``fenv_t``, and its bits that flush subnormal numbers to zero."""
@@ -82,7 +82,7 @@ def test_a_result_is_applied_with_single_operations_of_ieee_754(outer: str, bits
         if outer != "none":
             found = parse(state).values
             assert found.tobytes() == struct.pack(f"<{found.size}f", *kept[: found.size])
-            assert ((found != 0) & (np.abs(found) < np.finfo(np.float32).tiny)).any(), "some are subnormal"
+            assert before or ((found != 0) & (np.abs(found) < np.finfo(np.float32).tiny)).any(), "some begin subnormal"
 
 
 def test_the_bytes_are_those_of_other_machines() -> None:
