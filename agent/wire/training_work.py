@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal
 from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import OptionalDigest
 from agent.wire.membership_records import Counter
-from agent.wire.messagepack_codec import AtMost, Range
+from agent.wire.messagepack_codec import AtMost, Range, omitted
 
 SPANS_MAX: Final = 1024
 """Spans of one site in one round. Each may be a shard that the site has to fetch."""
@@ -59,16 +59,38 @@ class Lease(Struct):
     """False: other sites evaluate the parameters that this round starts from."""
 
 
+Seconds = Annotated[float, Range(0.0, 1e9)]
+
+
+class TimeSpent(Struct):
+    """What a site has done besides training, from the end of its last attempt to the end of this one.
+
+    Together with ``Work.seconds`` that is the whole time. A site's first attempt counts from its own start.
+    """
+
+    evaluating_s: Seconds = 0.0
+    parameters_s: Seconds = 0.0
+    """Loading or merging the round's parameters, and writing the update."""
+    data_s: Seconds = 0.0
+    """Waiting for shards."""
+    result_s: Seconds = 0.0
+    """Waiting for the last round's result. With ``Job.overlap``, only while the site could not train on."""
+    other_s: Seconds = 0.0
+    """Such as starting a trainer, and attempts that have failed."""
+
+
 class Work(Struct):
     """The training behind one update, or so far in a round."""
 
     amount: Annotated[int, Range(0, AMOUNT_MAX)]
     unit: WorkUnit
     steps: Annotated[int, Range(0, AMOUNT_MAX)]
-    seconds: Annotated[float, Range(0.0, 1e9)]
+    seconds: Seconds
     """Time spent training, without transfers and evaluation."""
     loss: float | None = None
     """The mean training loss, which must be finite; None if the code reports none."""
+    spent: TimeSpent | None = omitted(None)
+    """None while the round goes on, and in a sum of several sites' work."""
 
 
 class WorkTotals(Struct):

@@ -644,6 +644,7 @@ class EffectRunner:
                     length.passes,
                     effect.passes_done,
                     effect.passes_planned,
+                    effect.evaluates,
                 )
                 return self._trainers.train(
                     the_job,
@@ -657,6 +658,7 @@ class EffectRunner:
                     effect.whole_round,
                     pay=pay,
                     assigned=assigned,
+                    then=effect.then,
                 )
 
             async with self._naming_bad_rows(the_job):

@@ -94,18 +94,35 @@ class _Use(Struct):
     log_bytes: int
 
 
+class TimeUsed(Struct):
+    """What an early attempt has taken before its pause."""
+
+    wall_s: float = 0.0
+    cpu_s: float = 0.0
+
+
+NO_TIME = TimeUsed()
+
+
 class CodeWatch:
     """Watches a trainer's processes during one request."""
 
     def __init__(
-        self, pids: Sequence[int], folder: Path, limits: CodeLimits, threads: int, expected_cpu_s: float
+        self,
+        pids: Sequence[int],
+        folder: Path,
+        limits: CodeLimits,
+        threads: int,
+        expected_cpu_s: float,
+        before: TimeUsed = NO_TIME,
     ) -> None:
         """``pids``: of children that were not reaped yet. ``folder``: the job's; the log is ``folder.log`` beside it.
 
-        ``expected_cpu_s``: CPU time of the last training, for its progress; 0: unknown.
+        ``expected_cpu_s``: CPU time of the last training, for its progress; 0: unknown. ``before``: what an earlier
+        request has used of the same work.
         """
         self._pids, self._folder, self._limits, self._threads = pids, folder, limits, threads
-        self._expected_cpu_s = expected_cpu_s or FIRST_CPU_S
+        self._expected_cpu_s, self._before = expected_cpu_s or FIRST_CPU_S, before
         each = HELPER_THREADS + expected_threads(max(1, threads // len(pids)), os.cpu_count() or 1)
         self._threads_max = max(THREADS_MAX, len(pids) * each)
         self.cpu_s = 0.0
@@ -130,7 +147,7 @@ class CodeWatch:
                     return reason
                 if now_s - reported_s >= PROGRESS_EVERY_S and self.cpu_s > reported_cpu_s:
                     reported_s, reported_cpu_s = now_s, self.cpu_s
-                    advanced(share_done(self.cpu_s / self._expected_cpu_s))
+                    advanced(share_done((self._before.cpu_s + self.cpu_s) / self._expected_cpu_s))
         except PermissionError:
             return "it hides its use of memory and disk"
         except (FileNotFoundError, ProcessLookupError):
@@ -140,7 +157,11 @@ class CodeWatch:
         limits = self._limits
         disk_bytes = max(use.files_bytes, first.files_bytes + use.written_bytes - first.written_bytes)
         reasons = (
-            (after_s > limits.request_s, f"it took more than {limits.request_s / 60:g} minutes", "minutes"),
+            (
+                self._before.wall_s + after_s > limits.request_s,
+                f"it took more than {limits.request_s / 60:g} minutes",
+                "minutes",
+            ),
             (
                 use.memory_bytes > limits.memory_bytes,
                 f"it took more than {limits.memory_bytes >> 20} MiB of memory",

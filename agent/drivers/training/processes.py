@@ -27,7 +27,17 @@ from agent.drivers.processes.job_logs import JobLogs, append
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.training.aggregation_process import AggregationProcess
+from agent.drivers.training.attempt_clock import AttemptClock
 from agent.drivers.training.code_resource_monitor import FIRST_CPU_S, CodeLimits, share_done
+from agent.drivers.training.early_attempts import (
+    NO_LISTENER,
+    Advanced,
+    EarlyAttempt,
+    Listener,
+    RoundKey,
+    allows_early_attempts,
+    copy_update,
+)
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.launcher_interface import RoundLauncher
 from agent.drivers.training.model_limits import (
@@ -48,6 +58,7 @@ from agent.drivers.training.trainer_client import (
     JobFiles,
     JobTrainer,
     OwnCode,
+    ReplyT,
     do_nothing,
     no_alarms,
     read_code,
@@ -60,6 +71,7 @@ from agent.foundation.ids import JobId
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.logic.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows, Reaction
 from agent.logic.bundles.code_bundle import Classes
+from agent.logic.federation.state.events import NextRound
 from agent.logic.training import built_in_metrics
 from agent.logic.training.code_report_filter import (
     ACROSS_ROWS,
@@ -71,7 +83,13 @@ from agent.logic.training.code_report_filter import (
 )
 from agent.logic.training.egress_policy import EgressPolicy, withhold
 from agent.logic.training.export_verdict import Verdict, verdict_of
-from agent.logic.training.round_assignment import NO_ASSIGNMENT, RoundAssignment, checked_work
+from agent.logic.training.round_assignment import (
+    NO_ASSIGNMENT,
+    RoundAssignment,
+    checked_work,
+    early_request,
+    update_file,
+)
 from agent.logic.training.safetensors_header import HEAD_BYTES_MAX, TensorFile, check_start
 from agent.logic.training.shard_selection import shards_of
 from agent.logic.training.trainer_messages import (
@@ -91,7 +109,9 @@ from agent.logic.training.trainer_messages import (
     LoadCheckRequest,
     LoadReply,
     LocalData,
+    MergeRequest,
     OutOfMemory,
+    Paused,
     Plan,
     Rank,
     RowCheckRequest,
@@ -176,6 +196,25 @@ class _Slot:
     used: int = 0
     memory_bytes: int | None = None
     """The limit with which the trainer was started."""
+    early: EarlyAttempt | None = None
+    clock: AttemptClock = field(default_factory=AttemptClock)
+    gate_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """With ``overlap``, it is held instead of ``lock`` while an update is checked and passes the gate."""
+
+    async def end_early(self) -> None:
+        """Drop the early attempt, if there is one that was not taken over. Requires ``lock``."""
+        if self.early is not None:
+            try:
+                await self.early.end()
+            finally:
+                self.early = None
+
+    async def end(self) -> None:
+        """End the trainer, whatever it does."""
+        if self.early is not None:
+            await self.early.kill()
+        if self.trainer is not None:
+            await self.trainer.end()
 
 
 class Trainers:
@@ -277,6 +316,7 @@ class Trainers:
         is_noiseless: bool = False,
         pay: Callable[[Plan], Awaitable[None]] = do_nothing,
         assigned: RoundAssignment = NO_ASSIGNMENT,
+        then: NextRound | None = None,
     ) -> TrainingResult:
         """Train from ``base`` for one round, as long as it makes progress or the job's ``round_s_max`` allows.
 
@@ -286,7 +326,7 @@ class Trainers:
         ``carried``: the state after the previous round, for jobs with SCAFFOLD. ``advanced``: called with the
         progress. ``code``: as for ``warm``. ``whole_round``, ``is_noiseless``: as in ``TrainRequest``.
         ``pay`` gets the plan of a job with ``epsilon`` before any code sees a row, and before unreadable data are
-        reported.
+        reported. ``then``: as in ``Train``; this call takes over an early attempt at its own round and spans.
 
         Raises:
             AttemptFailed: training failed; a later call starts again.
@@ -312,45 +352,93 @@ class Trainers:
             report(TrainProgress(share_done(after_s / FIRST_CPU_S), 1, is_guess=True, is_fetching=True))
 
         values = 0 if code is None else await asyncio.to_thread(self._check_parameters, job, base)
-        shards = shards_of(assigned.spans)
-        async with self._warm_trainer(job, data, code, make_plan, shards, report_wait) as trainer:
-            if waited_s:
-                report(TrainProgress(0.0, 1, is_guess=True))
-            self._clean(job, round)
-            if code is not None:
-                await asyncio.to_thread(self._check_room, job, trainer, values)
-            room_bytes = await asyncio.to_thread(trainer.room_bytes)
-            start = " ".join(path.name for path in (base, carried) if path)
-            request = TrainRequest(
-                round,
-                site_seed,
-                f"update-{round}.safetensors",
-                start,
-                room_bytes,
-                whole_round,
-                is_noiseless,
-                self._is_trial,
-                plan,
-            )
-            request = assigned.added_to(request, waited_s)
-            if job.privacy.is_enforced:
-                isolated = await self._train_isolated(job, trainer, request, base, report)
-                await _keep_rows(trainer)
-                return isolated
-            await self._require_independent_rows(job, trainer)
-            reply = await self._train(job, trainer, request, (base, carried), report)
-            if not job.evaluate_only:
-                assigned.check_used(reply.spans)
-            update = self._result(job, request.file)
-            await trainer.check_update(update, base, has_controls=job.correction != "none")
-            metrics = (*trainer.checked(reply.metrics), ("train_s", reply.train_s))
-            await _keep_rows(trainer)
-            # Under the trainer's lock, so that the job's code stays suspended.
-            if policy.is_guarded:
-                update = await self.gate.release(job, round, update, base)
+        slot, key = self._slot(job), RoundKey(job, data, round, assigned.spans)
+        has_overlap = allows_early_attempts(job) and self._launcher is None
+        start = " ".join(path.name for path in (base, carried) if path)
+        request = TrainRequest(
+            round, site_seed, update_file(round), start, 0, whole_round, is_noiseless, self._is_trial
+        )
+        with slot.clock.attempt():
+            async with self._warm_trainer(job, data, code, make_plan, key, Listener(report, report_wait)) as trainer:
+                if waited_s:
+                    report(TrainProgress(0.0, 1, is_guess=True))
+                request = assigned.added_to(replace(request, plan=plan), waited_s)
+                if job.privacy.is_enforced:
+                    request = await self._with_room(job, trainer, request, values)
+                    return await self._train_isolated(job, trainer, request, base, report)
+                if slot.early is not None and slot.early.trainer is trainer:
+                    slot.clock.trained_until(slot.early.paused_at)
+                    reply = await _merge(job, slot.early, request, base, report)
+                else:
+                    request = await self._with_room(job, trainer, request, values)
+                    await self._require_independent_rows(job, trainer)
+                    reply = await self._train(job, trainer, request, (base, carried), report)
+                reply = replace(reply, work=slot.clock.end(reply.work))
+                result = self._checked_result(job, trainer, request, reply, assigned, policy)
+                if not has_overlap:  # under the trainer's lock, so that the job's code stays suspended
+                    return replace(result, update=await self._release(key, trainer, result.update, base))
+                written = result.update.replace(self.locate_folder(job.id) / f"written-{round}")
+                use = await self._report(job, trainer)
+        if then is not None and self._slots.get(job.id) is slot:
+            early = EarlyAttempt(replace(key, round=round + 1, spans=then.spans), trainer, use, reply.work)
+            self._begin_early(slot, early, early_request(request, reply.work, then.spans, then.quota))
+        async with slot.gate_lock:
+            return replace(result, update=await self._release_copy(key, trainer, written, base))
+
+    def _checked_result(
+        self,
+        job: Job,
+        trainer: JobTrainer,
+        request: TrainRequest,
+        reply: TrainReply,
+        assigned: RoundAssignment,
+        policy: EgressPolicy,
+    ) -> TrainingResult:
+        """Return what may leave of a reply; the update has yet to pass ``_release``."""
+        if not job.evaluate_only:
+            assigned.check_used(reply.spans)
+        update = self._result(job, request.file)
+        metrics = trainer.checked(reply.metrics) if request.evaluates or reply.metrics else ()
         spans = () if job.evaluate_only else reply.spans
         samples, work = count_samples(spans) or trainer.samples, policy.told_work(checked_work(reply.work))
-        return TrainingResult(update, samples, metrics, reply.counts, spans, work)
+        return TrainingResult(update, samples, (*metrics, ("train_s", reply.train_s)), reply.counts, spans, work)
+
+    async def _with_room(self, job: Job, trainer: JobTrainer, request: TrainRequest, values: int) -> TrainRequest:
+        """Check that a round with so many parameters fits; return the request with its ``room_bytes``."""
+        self._clean(job, request.round)
+        if trainer.code is not None:
+            await asyncio.to_thread(self._check_room, job, trainer, values)
+        return replace(request, room_bytes=await asyncio.to_thread(trainer.room_bytes))
+
+    def _begin_early(self, slot: _Slot, early: EarlyAttempt, request: TrainRequest) -> None:
+        """Call this without an ``await`` after the slot's lock was released, so that its next holder finds it."""
+        job, data, shards = early.key.job, early.key.data, shards_of(request.spans)
+
+        async def ask(call: int, advanced: Advanced) -> Paused:
+            return await _ask_to_train(job, early.trainer, request, [call], Paused, advanced)
+
+        slot.early = early
+        early.begin(
+            lambda on_wait: slot.clock.waiting_for_data(self.shard_folders.filled(job, data, shards, on_wait)), ask
+        )
+
+    async def _release(self, key: RoundKey, trainer: JobTrainer, update: Path, base: Path) -> Path:
+        """Check an update that the job's code cannot change now; return what may leave of it."""
+        job = key.job
+        await trainer.check_update(update, base, has_controls=job.correction != "none")
+        await _keep_rows(trainer)
+        if EgressPolicy.of(job, key.data).is_guarded:
+            return await self.gate.release(job, key.round, update, base)
+        return update
+
+    async def _release_copy(self, key: RoundKey, trainer: JobTrainer, written: Path, base: Path) -> Path:
+        """As ``_release``, while the job's code may be running."""
+        update = self.locate_folder(key.job.id) / update_file(key.round)
+        await asyncio.to_thread(copy_update, written, update, base)
+        released = await self._release(key, trainer, update, base)
+        released.replace(update)  # the gate may get the next update before this one is stored
+        await asyncio.to_thread(self._clean, key.job, key.round)
+        return update
 
     @property
     def _trains_in_memory(self) -> bool:
@@ -387,9 +475,7 @@ class Trainers:
                 return await launched.train(request)
         with contextlib.ExitStack() as files:
             given = [files.enter_context(opened(path)) for path in parameters if path]
-            async with _time_for_round(job):
-                timeout_s = max(job.round_timeout_s, SILENCE_S_MIN)
-                return await trainer.ask(request, given, expect=TrainReply, timeout_s=timeout_s, advanced=advanced)
+            return await _ask_to_train(job, trainer, request, given, TrainReply, advanced)
 
     async def _train_isolated(
         self,
@@ -414,6 +500,7 @@ class Trainers:
         async with _time_for_round(job):
             parts = await isolated.train(request, base, advanced)
         update = await self.gate.release(job, request.round, parts, base, is_noiseless=request.is_noiseless)
+        await _keep_rows(reader)
         return TrainingResult(update, WEIGHT, ())
 
     async def _require_independent_rows(self, job: Job, trainer: JobTrainer) -> None:
@@ -507,13 +594,17 @@ class Trainers:
         if (slot := self._slots.get(job.id)) is None:
             return None
         async with self._locked(slot):
-            if slot.trainer is None or not all(worker.is_alive for worker in slot.trainer.workers):
-                return None
-            policy = self._policy(job, slot.trainer.data)
-            faults = (worker.passed_over for worker in slot.trainer.workers if worker.passed_over)
-            self.gpu_fault = next(faults, slot.trainer.gpu_fault_on_hosts)
-            with contextlib.suppress(AttemptFailed):
-                return await slot.trainer.report(policy, has_gpu=self._has_gpu)
+            if slot.early is not None:
+                return slot.early.report
+            return None if slot.trainer is None else await self._report(job, slot.trainer)
+
+    async def _report(self, job: Job, trainer: JobTrainer) -> DataReport | None:
+        if not all(worker.is_alive for worker in trainer.workers):
+            return None
+        faults = (worker.passed_over for worker in trainer.workers if worker.passed_over)
+        self.gpu_fault = next(faults, trainer.gpu_fault_on_hosts)
+        with contextlib.suppress(AttemptFailed):
+            return await trainer.report(self._policy(job, trainer.data), has_gpu=self._has_gpu)
         return None
 
     async def check_load(
@@ -720,8 +811,8 @@ class Trainers:
         self._starting = {token: job for token, job in self._starting.items() if job != job_id}
         workers = [worker for worker, job in self._single_use.items() if job == job_id]
         self._single_use = {worker: job for worker, job in self._single_use.items() if job != job_id}
-        if (slot := self._slots.pop(job_id, None)) is not None and slot.trainer is not None:
-            workers += slot.trainer.workers
+        if (slot := self._slots.pop(job_id, None)) is not None:
+            await slot.end()
         for worker in workers:
             await worker.end()
         self._freed.set()
@@ -770,11 +861,11 @@ class Trainers:
         self.shard_folders.close()
         self._freed.set()
         await self._fork_server.close()
-        trainers = [slot.trainer for slot in self._slots.values() if slot.trainer]
-        workers = [worker for trainer in trainers for worker in trainer.workers]
-        workers += self._single_use
+        slots, workers = [*self._slots.values()], [*self._single_use]
         self._slots.clear()
         await self.aggregation.end()
+        for slot in slots:
+            await slot.end()
         for worker in workers:
             await worker.end()
 
@@ -797,19 +888,20 @@ class Trainers:
         data: LocalData,
         code: JobFiles | None,
         before_use: Callable[[int], Awaitable[None]] = do_nothing,
-        shards: Sequence[int] = (),
-        on_wait: Callable[[float], object] = lambda _: None,
+        key: RoundKey | None = None,
+        listener: Listener = NO_LISTENER,
     ) -> AsyncIterator[JobTrainer]:
         """Lock the job's trainer, start it if necessary and prepare it.
 
-        ``before_use``: see ``JobTrainer.prepare``. ``shards``, ``on_wait``: see ``ShardFolders.filled``.
+        ``before_use``: see ``JobTrainer.prepare``. ``key``: the round that it is to train, whose shards it gets. An
+        early attempt at that round is paused in the block, and any other is dropped.
         """
-        self._check_open()
-        self.memory.check(job.id)
-        self.make_folder(job.id)
-        slot = self._slots.setdefault(job.id, _Slot())
-        filling = self.shard_folders.filled(job, data, shards, on_wait)
-        async with self._locked(slot), filling as readable, self._withholding(job, data):
+        slot = self._slot(job)
+        async with (
+            self._locked(slot),
+            self._ready_for(slot, job, data, key, listener) as readable,
+            self._withholding(job, data),
+        ):
             self._check_open()
             self._uses += 1
             slot.used = self._uses
@@ -832,6 +924,30 @@ class Trainers:
                     error.why = "; ".join(filter(None, (error.why, ON_THIS_MACHINE)))
                 raise self.memory.with_remedy(error) from None
             self.memory.succeeded(job.id)
+
+    def _slot(self, job: Job) -> _Slot:
+        self._check_open()
+        self.memory.check(job.id)
+        self.make_folder(job.id)
+        return self._slots.setdefault(job.id, _Slot())
+
+    @contextlib.asynccontextmanager
+    async def _ready_for(
+        self, slot: _Slot, job: Job, data: LocalData, key: RoundKey | None, listener: Listener
+    ) -> AsyncIterator[LocalData]:
+        """Stop the slot's early attempt, and yield the data as ``ShardFolders.filled`` does."""
+        try:
+            if slot.early is not None:
+                if slot.early.key != key or not await slot.early.pause(listener):
+                    await slot.end_early()
+                if self._slots.get(job.id) is not slot:
+                    raise Interrupted
+            shards = () if key is None or slot.early is not None else shards_of(key.spans)  # it has them already
+            filling = self.shard_folders.filled(job, data, shards, listener.on_wait)
+            async with slot.clock.waiting_for_data(filling) as readable:
+                yield readable
+        finally:
+            await slot.end_early()
 
     async def _trainer(self, slot: _Slot, job: Job, data: LocalData, code: OwnCode | None) -> JobTrainer:
         """Return the slot's trainer, or start one if there is none that fits. Requires the slot's lock."""
@@ -1031,9 +1147,7 @@ class Trainers:
                 return
             idle = [(slot.used, job) for job, slot in running.items() if not slot.lock.locked()]
             if idle:
-                trainer = self._slots.pop(min(idle)[1]).trainer
-                assert trainer is not None, "only those that run were looked at"
-                await trainer.end()
+                await self._slots.pop(min(idle)[1]).end()
                 return
             self._freed.clear()
             await self._freed.wait()
@@ -1072,8 +1186,13 @@ class Trainers:
     def _clean(self, job: Job, round_: int) -> None:
         """Delete updates and means that are two rounds old: each is as large as the model."""
         folder = self.locate_folder(job.id)
-        recent = {round_ - 1, round_}
-        for path in (*folder.glob("mean-*"), *(folder / WORK).glob("update-*")):
+        recent = {round_ - 1, round_, round_ + 1}  # with overlap, the next round may be over already
+        for path in (
+            *folder.glob("mean-*"),
+            *folder.glob("written-*"),
+            *folder.glob("update-*"),
+            *(folder / WORK).glob("update-*"),
+        ):
             number = path.name.split("-")[1].split(".")[0]
             if number.isdigit() and int(number) not in recent:
                 path.unlink(missing_ok=True)
@@ -1087,10 +1206,32 @@ def _count_values(parameters: Path) -> int:
         return 0
 
 
+async def _merge(job: Job, early: EarlyAttempt, request: TrainRequest, base: Path, advanced: Advanced) -> TrainReply:
+    """Let a paused early attempt go on as the attempt of this request."""
+    with opened(base) as descriptor:
+        early.hand_over()
+        merge = MergeRequest(request.file, request.evaluates)
+        return await _ask_to_train(job, early.trainer, merge, [descriptor], TrainReply, advanced, early.used_s)
+
+
+async def _ask_to_train(
+    job: Job,
+    trainer: JobTrainer,
+    request: TrainRequest | MergeRequest,
+    descriptors: Sequence[int],
+    expect: type[ReplyT],
+    advanced: Advanced,
+    used_s: float = 0.0,
+) -> ReplyT:
+    async with _time_for_round(job, used_s):
+        timeout_s = max(job.round_timeout_s, SILENCE_S_MIN)
+        return await trainer.ask(request, descriptors, expect=expect, timeout_s=timeout_s, advanced=advanced)
+
+
 @contextlib.asynccontextmanager
-async def _time_for_round(job: Job) -> AsyncIterator[None]:
-    """End training that takes longer than the job's ``round_s_max``."""
-    limit = asyncio.timeout(job.round_s_max or None)
+async def _time_for_round(job: Job, used_s: float = 0.0) -> AsyncIterator[None]:
+    """End training that takes longer than the job's ``round_s_max``, of which it has used some already."""
+    limit = asyncio.timeout(job.round_s_max - used_s if job.round_s_max else None)
     try:
         async with limit:
             yield

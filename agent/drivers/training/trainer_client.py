@@ -22,7 +22,8 @@ from typing import TypeVar
 
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import append, shorten
-from agent.drivers.training.code_resource_monitor import CodeLimits, CodeWatch, size_of
+from agent.drivers.system.clock import monotonic_s
+from agent.drivers.training.code_resource_monitor import NO_TIME, CodeLimits, CodeWatch, TimeUsed, size_of
 from agent.drivers.training.model_limits import check_can_travel, for_model
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.worker_process import WorkerProcess
@@ -43,6 +44,7 @@ from agent.logic.training.trainer_messages import (
     LoadReply,
     LoadRequest,
     LocalData,
+    MergeRequest,
     Metrics,
     ModelSize,
     OutOfMemory,
@@ -175,6 +177,7 @@ class JobTrainer:
         self._job: Job | None = None
         self.folder = folder
         self._training_cpu_s = 0.0
+        self._last_request = NO_TIME
         self.prepared: PrepareRequest | None = None
         self.training_s, self.gpu_fault_on_hosts = 0.0, ""
         self.use_on_hosts: UseReply | None = None
@@ -314,7 +317,8 @@ class JobTrainer:
                 advanced(TrainProgress(share, self.samples, is_guess=not self._training_cpu_s))
 
         pids = [worker.pid for worker in self.workers]
-        watch = CodeWatch(pids, self.folder, self.limits, code.threads, self._training_cpu_s)
+        began_at, before = monotonic_s(), self._last_request if isinstance(request, MergeRequest) else NO_TIME
+        watch = CodeWatch(pids, self.folder, self.limits, code.threads, self._training_cpu_s, before)
         await asyncio.to_thread(shorten, self.folder.with_suffix(".log"))
         self._each(WorkerProcess.resume)
         watching = asyncio.create_task(watch.excess(report_estimate))
@@ -344,13 +348,14 @@ class JobTrainer:
                 task.cancel()
             await asyncio.gather(asking, watching, return_exceptions=True)
         if isinstance(reply, TrainReply):
-            self._training_cpu_s = watch.cpu_s
+            self._training_cpu_s = before.cpu_s + watch.cpu_s
+        self._last_request = TimeUsed(monotonic_s() - began_at, watch.cpu_s)
         self._check_result_size(request)
         return reply
 
     def _check_result_size(self, request: object) -> None:
         """Enforce a limit of files that follows the model; the kernel enforces one that the operator has set."""
-        if not isinstance(request, InitialiseRequest | TrainRequest | ExportRequest):
+        if not isinstance(request, InitialiseRequest | TrainRequest | MergeRequest | ExportRequest):
             return
         result = self.folder / request.file
         with suppress(FileNotFoundError):  # the caller says so

@@ -25,6 +25,7 @@ class RoundAssignment(Struct):
     passes: int = 0
     passes_done: float = 0.0
     passes_planned: float = 0.0
+    evaluates: bool = True
 
     def added_to(self, request: TrainRequest, waited_s: float) -> TrainRequest:
         """Return the complete request. A wait for shards shortens a timed round, so that other sites need not wait."""
@@ -39,6 +40,7 @@ class RoundAssignment(Struct):
             passes=self.passes,
             passes_done=self.passes_done,
             passes_planned=self.passes_planned,
+            evaluates=self.evaluates,
         )
 
     def check_used(self, used: tuple[Span, ...]) -> None:
@@ -55,6 +57,28 @@ class RoundAssignment(Struct):
 
 NO_ASSIGNMENT: Final = RoundAssignment()
 """The site trains on its own data for the job's ``epochs``."""
+
+
+def early_request(last: TrainRequest, work: Work | None, spans: tuple[Span, ...], quota: int) -> TrainRequest:
+    """Return the request that begins the round after ``last`` early, as far as the site can foresee that round."""
+    return replace(
+        last,
+        round=last.round + 1,
+        whole_round=last.whole_round and last.whole_round + 1,
+        file=update_file(last.round + 1),
+        start=f"after {last.start}",
+        spans=spans,
+        quota=quota,
+        step=last.step and last.step + (work.steps if work else 0),  # without the job's step, the trainer counts
+        seconds=0.0,  # the job's whole ``round_seconds``
+        passes_done=last.passes_done + last.passes_planned,
+        is_early=True,
+    )
+
+
+def update_file(round_: int) -> str:
+    """Return the name of a round's update in the trainer's folder."""
+    return f"update-{round_}.safetensors"
 
 
 def checked_work(work: Work | None) -> Work | None:

@@ -266,6 +266,25 @@ class TrainRequest(Struct):
     """Passes over the shared dataset that earlier rounds have made; 1.5 is the middle of the second."""
     passes_planned: Annotated[float, Range(0.0, 1e12)] = omitted(0.0)
     """Those that all sites together are expected to make in this round."""
+    evaluates: bool = omitted(True)
+    """False: the reply has no metrics."""
+    is_early: bool = omitted(False)
+    """Go on from the model as the last request has left it; answered by ``Paused``.
+
+    The only descriptor is a pipe. When its other end is closed, the trainer pauses after its current step.
+    """
+
+
+class MergeRequest(Struct):
+    """After ``Paused``: add the early steps to the descriptor's parameters, and go on; answered by ``TrainReply``."""
+
+    file: FileName
+    evaluates: bool = True
+    """As in ``TrainRequest``."""
+
+
+class DropRequest(Struct):
+    """After ``Paused``: end the early attempt without a result; answered by ``Paused``."""
 
 
 class ShardRequest(Struct):
@@ -486,6 +505,13 @@ class TrainReply(Struct):
     work: Work | None = omitted(None)
 
 
+class Paused(Struct):
+    """An early attempt does not train any more."""
+
+    can_go_on: bool
+    """It waits for ``MergeRequest`` or ``DropRequest``. False: it was dropped, or the job's code cannot have one."""
+
+
 class EvaluateReply(Struct):
     """Results on the hold-out, such as accuracy, loss and chance."""
 
@@ -621,6 +647,8 @@ TO_TRAINER = Tagged(
         13: RowCheckRequest,
         14: RowDryRunRequest,
         15: InputOrderRequest,
+        16: MergeRequest,
+        17: DropRequest,
         20: ShardRequest,
         30: InputsRequest,
     }
@@ -640,6 +668,7 @@ FROM_TRAINER = Tagged(
         11: LoadCheckReply,
         14: RowDryRunReply,
         15: InputOrderReply,
+        16: Paused,
         30: InputsReply,
     }
 )

@@ -28,6 +28,7 @@ from agent.workers.bundles.bundle_module import BundleModule, forget_modules
 from agent.workers.bundles.torchvision_import import NO_OPERATORS, OPERATOR_CHECKS
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
+from agent.workers.training.early_attempt import Dropped
 from agent.workers.training.site_arguments import asks_for, surely_needs_run, with_default_run
 from agent.workers.training.site_permissions import PERMISSIONS
 
@@ -111,7 +112,7 @@ class JobCode:
         """Log an exception of the code in this block, and raise it as ``AttemptFailed`` or ``MemoryError``."""
         try:
             yield
-        except AtollError:
+        except (AtollError, Dropped):
             raise
         except BaseException as error:  # noqa: BLE001 - also SystemExit, which would end the process
             trace = traceback.extract_tb(error.__traceback__)

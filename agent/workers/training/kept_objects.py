@@ -76,6 +76,10 @@ class KeptObjects:
             for name in self._following_batches():
                 self._advance(name, self._round.step)
 
+    def drop_round(self) -> None:
+        """End an attempt that does not count. The next one moves the schedulers back."""
+        self._round = None
+
     def end_round(self) -> None:
         """Check that the schedulers which follow the global step have been stepped with it.
 

@@ -23,6 +23,7 @@ from agent.workers.training.data_parallel import Processes
 from agent.workers.training.data_positions import DataPositions
 from agent.workers.training.default_loop import train_in_steps, train_locally
 from agent.workers.training.earlier_models import EarlierModels
+from agent.workers.training.early_attempt import Dropped, EarlyAttempt
 from agent.workers.training.fedprox import proximal_term
 from agent.workers.training.job_code import JobCode
 from agent.workers.training.kept_model import KeptModel
@@ -35,6 +36,11 @@ from agent.workers.training.torch_distributed_setup import connect, process_grou
 from agent.workers.training.training_check import TrainingCheck
 
 RESTARTED = "round {}: this site has nothing from earlier rounds, so run.keep makes its objects anew"
+NO_STEPS = (
+    "note: train has used neither run.batches nor an optimizer of torch.optim, so with overlap it gets the last round's"
+    " result only when it returns, and may learn worse; see docs/train/your-code.md"
+)
+NO_OVERLAP = "note: overlap has no effect at this site, because a train with several processes needs run for it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +56,7 @@ class Attempt:
     seed: int
     correction: Sequence[Tensor] = ()
     """SCAFFOLD's, as for ``train_locally``."""
+    early: EarlyAttempt | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,11 +102,31 @@ class LocalRounds:
         self._check = TrainingCheck(rank)
         self._iterations: dict[int, Iteration] = {}
         self._last_round = 0
+        self._notes: set[str] = set()
+        """Those that the job's log has."""
 
     @property
     def keeps_model(self) -> bool:
         """Whether the model is built once. In jobs of earlier releases, code may rely on getting a new one."""
+        return self._trains_in_steps or self.keeps_model_without_run
+
+    @property
+    def keeps_model_without_run(self) -> bool:
+        """Whether the model is kept only for ``overlap``, so that the code still moves it to its device itself.
+
+        With several processes, such code would shard the model again, and they might not make the same steps.
+        """
+        return bool(self._job.overlap) and not self._trains_in_steps and self._rank.processes == 1
+
+    @property
+    def _trains_in_steps(self) -> bool:
         return self.takes_run or (self._own is None and self._job.is_split)
+
+    def check_can_begin_early(self) -> bool:
+        """Return whether the last round's model is there to go on with; if it never is, the job's log says so."""
+        if not self.keeps_model:
+            self._note_once(NO_OVERLAP)
+        return self.keeps_model and self.kept is not None
 
     def forget(self) -> None:
         """Drop the model and all that the code keeps, as a restart would."""
@@ -113,7 +140,30 @@ class LocalRounds:
 
         Raises:
             AttemptFailed: the code has failed, or has not drawn the round's batches.
+            Dropped: it was an early attempt, of which nothing is stored.
         """
+        try:
+            outcome = self._train(attempt)
+            self._finish_early(attempt)
+        except Dropped:
+            self.run.drop_round()
+            attempt.model.zero_grad()
+            raise
+        return outcome
+
+    def _finish_early(self, attempt: Attempt) -> None:
+        """Wait for the last round's result, if the training was over before it came."""
+        if attempt.early is not None:
+            if not attempt.early.has_stepped:
+                self._note_once(NO_STEPS)
+            attempt.early.finish()
+
+    def _note_once(self, note: str) -> None:
+        if note not in self._notes and self._rank.number == 0:
+            print(note)  # noqa: T201 - into the job's log
+        self._notes.add(note)
+
+    def _train(self, attempt: Attempt) -> Outcome:
         job, request = self._job, attempt.request
         start: list[object] = [request.round, request.start, request.site_seed, attempt.rows]
         if request.spans:
@@ -121,6 +171,8 @@ class LocalRounds:
         checkpoint = checkpoints.path_for(self._folder, *start)
         if request.round <= self._last_round:
             attempt.model.zero_grad()  # the attempt that left them has been discarded
+        elif self.keeps_model_without_run:
+            attempt.model.zero_grad()  # a new model would have none
         self._last_round = request.round
         with (
             checkpoints.removed_after(checkpoint) if self._rank.number == 0 else nullcontext(),
@@ -131,7 +183,7 @@ class LocalRounds:
             if job.privacy.is_dp_sgd:
                 self._train_with_dp_sgd(attempt, checkpoint)
                 return Outcome()
-            if self.keeps_model:
+            if self._trains_in_steps:
                 return self._train_in_steps(attempt, checkpoint)
             if self._own is None:
                 return self._train_for_epochs(attempt, checkpoint)
@@ -161,6 +213,7 @@ class LocalRounds:
             load=self._load,
             earlier=self._iterations,
             advanced=self._advanced,
+            early=attempt.early,
         )
         if self._own is None:
             processes = Processes(self._rank.number, self._rank.processes)
@@ -175,6 +228,7 @@ class LocalRounds:
         has_no_shared_sample = isinstance(attempt.data, SharedSamples) and not attempt.data.used
         if steps.has_looped and (not steps.drawn or has_no_shared_sample):
             raise AttemptFailed(NO_BATCH, summary=NO_BATCH)
+        self._finish_early(attempt)  # one that is dropped must not move the positions
         self._iterations = steps.iterations
         if self._rank.number == 0:
             positions.store(steps.drawn)
@@ -214,7 +268,8 @@ class LocalRounds:
         if table is None:
             raise AttemptFailed(NO_BATCH, summary=NO_BATCH)
         self._call_train(attempt, self._load(table), checkpoint)
-        return Outcome(work=Work(samples.used, "samples", 0, time.monotonic() - began_at), spans=samples.used_spans())
+        seconds = time.monotonic() - began_at - (attempt.early.paused_s if attempt.early else 0.0)
+        return Outcome(work=Work(samples.used, "samples", 0, seconds), spans=samples.used_spans())
 
     def _train_with_dp_sgd(self, attempt: Attempt, checkpoint: Path) -> None:
         def run_own_loop(data: object) -> None:
@@ -228,7 +283,8 @@ class LocalRounds:
     def _call_train(self, attempt: Attempt, data: object, checkpoint: Path) -> None:
         assert self._own is not None, "the callers check it"
         more = site_arguments(self._own, checkpoint, attempt.request.whole_round or attempt.request.round)
-        with process_group_for(attempt.model, is_kept=False):
+        following = nullcontext() if attempt.early is None else attempt.early.following_optimizers()
+        with process_group_for(attempt.model, is_kept=False), following:
             self._own(attempt.model, data, **more | self._code.arguments)
 
     def _load(self, table: ColumnTable) -> Any:

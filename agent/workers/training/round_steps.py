@@ -26,6 +26,7 @@ from agent.workers.training.batch_sources import (
     owner_of,
 )
 from agent.workers.training.data_positions import DataPositions
+from agent.workers.training.early_attempt import EarlyAttempt
 from agent.workers.training.process_group import is_true_at_any_rank, sum_over_ranks
 from agent.workers.training.shared_samples import SharedSamples
 
@@ -60,10 +61,11 @@ class RoundSteps:
         load: Callable[[ColumnTable], Any],
         earlier: dict[int, Iteration],
         advanced: Advanced,
+        early: EarlyAttempt | None = None,
     ) -> None:
         """``load``: for the batches of a shared dataset. ``earlier``: the last round's ``iterations``."""
         self._job, self._rank, self._positions, self._load = job, rank, positions, load
-        self._earlier, self._advanced = earlier, advanced
+        self._earlier, self._advanced, self._early = earlier, advanced, early
         self._seconds = request.seconds or job.round_seconds
         self._began_at = time.monotonic()
         self._sums = _Sums()
@@ -168,6 +170,8 @@ class RoundSteps:
         if not self.drawn:  # a new trainer may have taken longer than a short round to shard and make its optimizer
             self._began_at = time.monotonic()
         while not self._is_over(source):
+            if self._early is not None:  # its pause is no part of the round's time
+                self._began_at += self._early.between_steps(self._share_done(source))
             batch = source.take()
             if not source.is_same_at_all_ranks and is_true_at_any_rank(self._rank, is_true=batch is None):
                 return

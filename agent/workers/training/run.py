@@ -110,6 +110,10 @@ class Run:
         """For the trainer: ``train`` has returned; raises as ``KeptObjects.end_round``."""
         self._kept.end_round()
 
+    def drop_round(self) -> None:
+        """For the trainer: ``train`` was stopped, and what it keeps stays."""
+        self._kept.drop_round()
+
     def forget(self) -> None:
         """For the trainer: drop all that is kept."""
         self._kept = KeptObjects()

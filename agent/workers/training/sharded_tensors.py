@@ -45,11 +45,20 @@ def exchange_device() -> torch.device:
     return torch.device("cpu" if "cpu:" in distributed.get_backend_config() else "cuda")
 
 
+def local_values(tensor: Tensor) -> Tensor:
+    """Return this process's part of a tensor, to read and write it unseen by autograd.
+
+    A merge comes after any step of an optimizer, when the code may still need an earlier forward pass, as in a GAN.
+    """
+    with torch.no_grad():
+        return (tensor.to_local() if is_sharded(tensor) else tensor).data
+
+
 def copy_into(place: Tensor, whole: Tensor) -> None:
     """Set a tensor of a model in place. Of a sharded one, each process reads only its own part of ``whole``."""
     with torch.no_grad():
         if not is_sharded(place):
-            place.copy_(whole)
+            local_values(place).copy_(whole)
         elif (region := _own_region(place)) is not None:
             place.to_local().copy_(whole[_slices(region)])
         else:

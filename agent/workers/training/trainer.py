@@ -48,6 +48,7 @@ from agent.logic.training.trainer_messages import (
     CheckReply,
     CheckRequest,
     DataOutline,
+    DropRequest,
     EvaluateReply,
     EvaluateRequest,
     ExportRequest,
@@ -61,6 +62,8 @@ from agent.logic.training.trainer_messages import (
     LoadReply,
     LoadRequest,
     LocalData,
+    MergeRequest,
+    Paused,
     PrepareReply,
     PrepareRequest,
     Rank,
@@ -92,9 +95,12 @@ from agent.workers.training import scaffold
 from agent.workers.training.answers.answer_numbers import unpacked
 from agent.workers.training.answers.predict_evaluation import evaluate_with_predict
 from agent.workers.training.answers.verdict import Judge, names_to_check
+from agent.workers.training.attempt_stopwatch import AttemptStopwatch
 from agent.workers.training.bad_rows import require_good_rows
 from agent.workers.training.base_model import BaseModel
 from agent.workers.training.default_loop import check_complete, device_of, evaluate
+from agent.workers.training.early_attempt import Dropped, EarlyAttempt
+from agent.workers.training.early_changes import EarlyChanges, outside_training
 from agent.workers.training.export import call, export_checked
 from agent.workers.training.export_check import ExportCheck
 from agent.workers.training.exporter import Exporter
@@ -159,17 +165,21 @@ class Trainer:
         seal: Callable[[Sequence[Path]], object] = lambda _: None,
         threads: int = 1,
         rank: Rank = SINGLE_PROCESS,
+        exchange: Callable[[Paused], tuple[object, list[int]]] = lambda _: (DropRequest(), []),
     ) -> None:
         """``folder``: the job's.
 
         ``on_progress`` is called with the progress of training. ``seal`` is called between reading the data and running
         a job's own code, with the linked images that must stay readable. ``threads``: of PyTorch. ``rank``: of several
-        processes that train together, the first writes the results.
+        processes that train together, the first writes the results. ``exchange`` sends a reply while the work goes on,
+        and returns the next request.
         """
         self._folder, self._on_progress, self._seal, self._threads = (folder, on_progress, seal, threads)
         self._rank, self._is_first = rank, rank.number == 0
         self._source = source_folder(folder, rank)
+        self._exchange = exchange
         self._reported_at = 0.0
+        self._last_train_s = 0.0
         self._job: Job | None = None
         self._bundle: CodeBundle | None = None
         self._code: JobCode | None = None
@@ -261,6 +271,8 @@ class Trainer:
                 if needs_example and not self._loaded_code().function("example"):
                     raise AttemptFailed(NO_EXAMPLE_HERE, summary=NO_EXAMPLE_HERE)
                 return self._initialise(file, start)
+            case TrainRequest(is_early=True) as train, [call]:
+                return self._train_early(train, call)
             case TrainRequest() as train, [base, *carried]:
                 return self._train(train, base, carried)
             case EvaluateRequest(), [parameters]:
@@ -594,7 +606,9 @@ class Trainer:
             return self._model(parameters, before)
         if rounds.kept is None:
             model = self._model(parameters, before=0)
-            if not self._leaves_placement_to_code:
+            if rounds.keeps_model_without_run:
+                model.to(self._device(self._loaded_code().function("train")))
+            elif not self._leaves_placement_to_code:
                 model.to(self._device(None))
             rounds.kept = KeptModel(model, parameters.label, self._share)
             if not job.evaluate_only:
@@ -666,10 +680,14 @@ class Trainer:
         job, rounds = self._prepared_job(), self._local_rounds()
         if self._tables is None:
             raise UsageError("this trainer was given no data")
-        parameters = read(base)
-        model = self._current_model(parameters, train.round)
-        is_evaluated = not (job.privacy.is_enforced or (job.privacy.epsilon and train.is_trial))
-        found = self._evaluate(model, train.round) if is_evaluated else EvaluateReply(())
+        stopwatch, found = AttemptStopwatch(), EvaluateReply(())
+        with stopwatch.measuring("parameters"):
+            parameters = read(base)
+            model = self._current_model(parameters, train.round)
+        is_secret = job.privacy.is_enforced or (job.privacy.epsilon and train.is_trial)
+        if (train.evaluates or job.evaluate_only) and not is_secret:
+            with stopwatch.measuring("evaluating"):
+                found = self._evaluate(model, train.round)
         if job.evaluate_only:  # an update with the round's own digest travels nowhere
             self._write(parameters, train.file)
             return TrainReply(found.metrics, 0.0, found.counts)
@@ -688,8 +706,58 @@ class Trainer:
         train_s = time.monotonic() - began
         if job.privacy.is_dp_sgd and self._loaded_code().function("train"):
             self._private.check_model(model, self._share, job.privacy)  # it may have unfrozen a layer that stays here
+        work = self._write_update(train, update, model, outcome, train_s, stopwatch)
+        return TrainReply(found.metrics, train_s, found.counts, outcome.spans, work)
+
+    def _train_early(self, train: TrainRequest, call: int) -> TrainReply | Paused:
+        """Go on with the last round's model. The reply is that to the request which has ended the pause."""
+        job, rounds, stopwatch = self._prepared_job(), self._local_rounds(), AttemptStopwatch()
+        if not rounds.check_can_begin_early() or rounds.kept is None:
+            return Paused(can_go_on=False)
+        model = rounds.kept.model
+        with stopwatch.measuring("parameters"):
+            changes = EarlyChanges(model, self._share)
+        base: Parameters | None = None
+        found = EvaluateReply(())
+
+        def pause() -> None:
+            nonlocal base, found
+            request, descriptors = self._exchange(Paused(can_go_on=True))
+            if not isinstance(request, MergeRequest):
+                raise Dropped
+            base = read(descriptors[0])
+            os.close(descriptors[0])
+            load = partial(self._current_model, base, train.round)
+            with stopwatch.measuring("parameters"), changes.set_aside(load), outside_training(model):
+                if request.evaluates:
+                    with stopwatch.measuring("evaluating"):
+                        found = self._evaluate(model, train.round)
+
+        began, early = time.monotonic(), EarlyAttempt(job.overlap, self._last_train_s, self._rank, call, pause)
         try:
-            update.write(model, outcome.steps, self._place(train.file) if self._is_first else None)
+            outcome = self._train_model(model, train, None, early)
+        except Dropped:
+            return Paused(can_go_on=False)
+        train_s = time.monotonic() - began - early.paused_s
+        assert base is not None, "an early attempt ends only after its merge"
+        update = RoundUpdate(job, train, base, self._share, self._folder, [])
+        work = self._write_update(train, update, model, outcome, train_s, stopwatch)
+        return TrainReply(found.metrics, train_s, found.counts, outcome.spans, work)
+
+    def _write_update(
+        self,
+        train: TrainRequest,
+        update: RoundUpdate,
+        model: nn.Module,
+        outcome: Outcome,
+        train_s: float,
+        stopwatch: AttemptStopwatch,
+    ) -> Work | None:
+        """Write the update of an attempt that has trained, and return its work."""
+        job, self._last_train_s = self._prepared_job(), train_s
+        try:
+            with stopwatch.measuring("parameters"):
+                update.write(model, outcome.steps, self._place(train.file) if self._is_first else None)
         except Malformed as error:
             self._place(train.file).unlink(missing_ok=True)
             if self._shared is not None:
@@ -701,16 +769,22 @@ class Trainer:
         work = outcome.work
         if work is None and self._samples_of_files:  # the number of files would be a wrong weight
             work = Work(min(self._samples_of_files, AMOUNT_MAX), "samples", 0, train_s)
-        return TrainReply(found.metrics, train_s, found.counts, outcome.spans, work)
+        return None if work is None else replace(work, spent=stopwatch.read())
 
-    def _train_model(self, model: nn.Module, train: TrainRequest, corrected: scaffold.Correction | None) -> Outcome:
+    def _train_model(
+        self,
+        model: nn.Module,
+        train: TrainRequest,
+        corrected: scaffold.Correction | None,
+        early: EarlyAttempt | None = None,
+    ) -> Outcome:
         assert self._tables is not None, "the caller checks it"
         if not model.training:  # otherwise a kept model's layers stay in the modes that the code has given them
             model.train()
         seed = self._seed("round", train.round, train.site_seed)
         data = self._loaded[0] if self._shared is None else self._shared.samples(train.spans)
         correction = () if corrected is None else corrected.gradients(model)
-        return self._local_rounds().train(Attempt(train, model, data, self._tables[0].count, seed, correction))
+        return self._local_rounds().train(Attempt(train, model, data, self._tables[0].count, seed, correction, early))
 
     def _evaluate(self, model: nn.Module, round_: int = 0, run: Run | None = None) -> EvaluateReply:
         """Evaluate the model on the hold-out, with the code's function or the default one; round 0: at the end."""
@@ -723,7 +797,7 @@ class Trainer:
             can_place = own is not None and not self._has_predict and asks_for(own, RUN)
             is_moved = not (can_place or is_placed(model)) and fits_whole(model, device)
         else:
-            is_moved = not is_kept
+            is_moved = not is_kept or self._local_rounds().keeps_model_without_run
         with kept.borrowed() if kept is not None and is_kept else nullcontext():
             return self._compute_metrics(model.eval().to(device) if is_moved else model.eval(), round_, run)
 

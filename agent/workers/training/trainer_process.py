@@ -10,13 +10,14 @@ import sys
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import torch
 from torch import distributed
 
 from agent.drivers.datasets.data_format_detection import paths_read
-from agent.drivers.processes.blocking_channel import BlockingChannel
+from agent.drivers.processes.blocking_channel import BlockingChannel, closed_error
 from agent.drivers.system.library_threads import POOL_VARIABLES, with_stacks
 from agent.logic.hardware.visible_gpus import training_gpus
 from agent.logic.training.trainer_messages import (
@@ -125,8 +126,23 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     torch.set_num_threads(1)  # others that ran before ``seal`` would keep their access to files
     used = device if opened.files and not passed_over else "cpu"
     channel.send(FROM_TRAINER.pack(TrainerReady(f"torch {torch.__version__}", sandbox, used, passed_over)))
-    trainer = Trainer(folder, lambda progress: channel.send(FROM_TRAINER.pack(progress)), seal, wanted.threads, rank)
+    trainer = Trainer(
+        folder,
+        lambda progress: channel.send(FROM_TRAINER.pack(progress)),
+        seal,
+        wanted.threads,
+        rank,
+        partial(_exchange, channel),
+    )
     serve_requests(channel, TO_TRAINER, FROM_TRAINER, trainer.answer)
+
+
+def _exchange(channel: BlockingChannel, reply: object) -> tuple[object, list[int]]:
+    """Answer a request whose work goes on; return the next request with its descriptors."""
+    channel.send(FROM_TRAINER.pack(reply))
+    if (frame := channel.receive()) is None:
+        raise closed_error()
+    return TO_TRAINER.unpack(frame[0]), frame[1]
 
 
 def _open_gpu(wanted: ForkRequest, rank: Rank, device: str, gpu_files: Sequence[Path] | None) -> OpenDevices:
