@@ -9,6 +9,7 @@ WORLDS = {
     "register": ("agent.simulation.register_world", "one CASPaxos register under faults"),
     "job": ("agent.simulation.job_world", "one federated job under faults"),
     "chaos": ("agent.simulation.job_chaos", "many federated jobs, each with troubles of its own"),
+    "busy": ("agent.simulation.busy.command", "a large job in real sizes and times: how much its sites train"),
     "requests": ("agent.simulation.request_world", "requests through sites that fail, hang and refuse"),
     "routing": ("agent.simulation.routing_world", "a skewed load beside an oracle"),
     "conversations": ("agent.simulation.conversation_world", "texts, with and without memory of who read them"),

@@ -1,0 +1,35 @@
+"""What a run simulates: the job, its sites and their links."""
+
+from dataclasses import dataclass, field
+from typing import Final, Literal
+
+from agent.simulation.busy.machine_speeds import MachineSpeeds
+
+BYTES_PER_PARAMETER: Final = {32: 4.0, 8: 4 * 0.254, 4: 4 * 0.129}
+"""By bits; quantized values come with the scales of their blocks."""
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """The defaults are a model of a billion parameters with all means against slow links."""
+
+    sites: int = 20
+    parameters: float = 1e9
+    link_bytes_per_s: float = 125e6
+    round_trip_s: float = 0.05
+    round_seconds: float = 300.0
+    rounds: int = 10
+    """Rounds that are measured."""
+    lost_share: float = 0.02
+    """Of the sites, in each ``round_seconds``."""
+    away_s: tuple[float, float] = (120.0, 600.0)
+    """Least and greatest time until a lost site comes back, or a new one takes its place."""
+    bits: Literal[32, 8, 4] = 4
+    """``update_bits`` and ``result_bits``."""
+    ranges: int = 16
+    overlap: float = 0.2
+    speeds: MachineSpeeds = field(default_factory=MachineSpeeds)
+
+    def scaled_s(self, seconds: float) -> float:
+        """Return how long the work takes that takes ``seconds`` for a billion parameters."""
+        return seconds * self.parameters / 1e9
