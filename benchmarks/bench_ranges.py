@@ -8,16 +8,15 @@ round is mostly transfer and aggregation. Bytes are counted at each site's inter
 """
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import harness  # noqa: F401 - sets the import path
 import numpy as np
-from daemon_cluster import Daemon, check_not_failed, make_founder, running, scratch, submit_job, token_for, wait_for
-from mesh_network import Network, network, run, tool
+from daemon_cluster import Daemon, check_not_failed, submit_job, wait_for
+from limited_links import count_bytes, limited_sites
+from mesh_network import Network
 from report import Row, publish, row
 from training_mnist import load, write_idx
 
@@ -32,7 +31,7 @@ MODEL_BYTES = 4 * ((28 * TIMES) ** 2 * 200 + 200 + 200 * 200 + 200 + 2000 + 10)
 def main() -> int:
     """Measure and publish."""
     rows: list[Row] = []
-    with eight_sites() as (net, sites):
+    with limited_sites(SITES, RATE, bind_digits) as (net, sites):
         for ranges in (1, RANGES):
             made = measured(net, sites, ranges)
             how = "one aggregator" if ranges == 1 else f"{ranges} ranges"
@@ -64,11 +63,11 @@ def measured(net: Network, sites: list[Daemon], ranges: int) -> dict[str, Any]:
         return found
 
     wait_for(lambda: view()["round"] >= 2, 120, "two rounds", sites)
-    before = received(net)
+    before = count_bytes(net, SITES, "rx")
     began = view()["round"]
     while (seen := view())["state"] != "finished":
         if seen["round"] < ROUNDS:
-            after, ended = received(net), seen["round"]
+            after, ended = count_bytes(net, SITES, "rx"), seen["round"]
         time.sleep(0.1)
     at = [round_["committed_at"] for round_ in view()["rounds_done"]]
     rounds = max(1, ended - began)
@@ -76,38 +75,10 @@ def measured(net: Network, sites: list[Daemon], ranges: int) -> dict[str, Any]:
     return {"round_s": [b - a for a, b in pairwise(at[1:])], "most": max(models), "all": sum(models)}
 
 
-def received(net: Network) -> list[int]:
-    """Bytes that each site's interface has received."""
-    path = "/sys/class/net/eth0/statistics/rx_bytes"
-    return [int(run(*net.within(index), "cat", path)) for index in range(SITES)]
-
-
-@contextmanager
-def eight_sites() -> Iterator[tuple[Network, list[Daemon]]]:
-    """Eight running sites with data, each of which sees all others."""
-    with network(SITES) as net, scratch() as folder:
-        for index in range(SITES):
-            limit = ("root", "tbf", "rate", RATE, "burst", "256kb", "latency", "100ms")
-            run(*net.within(index), tool("tc"), "qdisc", "add", "dev", "eth0", *limit)
-            within = (tool("ip"), "netns", "exec", net.bridge)
-            run(*within, tool("tc"), "qdisc", "add", "dev", f"p{index}", *limit)
-        seeds = ", ".join(f'"{net.host(index)}:7411"' for index in range(SITES))
-        sites = []
-        for index in range(SITES):
-            data = write_large(folder / f"data-{index}", index)
-            settings = f"[discovery]\nmdns = false\nseeds = [{seeds}]\n"
-            settings += f'[datasets.digits]\npath = "{data}"\n'
-            sites.append(Daemon(folder, f"s{index}", settings, host=net.host(index), within=net.within(index)))
-        founder, *others = sites
-        make_founder(founder)
-        with running(*sites):
-            founder.start().wait_ready()
-            for site in others:
-                site.cli("join", token_for(founder, site.name))
-            for site in others:
-                site.start()
-            wait_for(lambda: all(len(site.alive()) == SITES for site in sites), 120, "all see all", sites)
-            yield net, sites
+def bind_digits(folder: Path, index: int) -> str:
+    """Write a site's data, and return the settings that name it."""
+    data = write_large(folder / f"data-{index}", index)
+    return f'[datasets.digits]\npath = "{data}"\n'
 
 
 def write_large(folder: Path, part: int) -> Path:

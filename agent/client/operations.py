@@ -13,7 +13,7 @@ from agent.cli.jobs.control import cancel_job, pause_job, resume_job
 from agent.cli.jobs.extend import extend_job
 from agent.cli.jobs.result import read_result_options, write_result
 from agent.cli.jobs.status import read_all_rounds
-from agent.cli.jobs.submit import SubmitOptions, submit_job
+from agent.cli.jobs.submit import read_submit_options, submit_job
 from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
 from agent.cli.models.catalog_changes import DIFFERS, read_apply_options
 from agent.cli.models.catalog_file_commands import apply_file, diff_file
@@ -60,7 +60,7 @@ OPERATIONS: Mapping[str, Operation] = {
     PUSH: _succeeding(push_for_client),
     "models.catalog_file_commands:apply": _succeeding(_apply),
     "models.catalog_file_commands:diff": _diff,
-    SUBMIT: _succeeding(lambda args, caller: submit_job(SubmitOptions(args.file, args.replace), caller).as_json()),
+    SUBMIT: _succeeding(lambda args, caller: submit_job(read_submit_options(args), caller).as_json()),
     "jobs.control:cancel": _succeeding(lambda args, caller: cancel_job(args.job, caller).as_json()),
     "jobs.control:pause": _succeeding(lambda args, caller: pause_job(args.job, caller).as_json()),
     "jobs.control:resume": _succeeding(lambda args, caller: resume_job(args.job, caller).as_json()),
@@ -89,7 +89,7 @@ def _needs_process(args: argparse.Namespace) -> bool:
     if args.run == PUSH:
         return _has_private_packages()
     if args.run == SUBMIT:
-        return args.watch or _has_private_packages()
+        return args.watch or args.dry_run or _has_private_packages()
     return False
 
 

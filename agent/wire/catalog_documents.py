@@ -302,6 +302,8 @@ RobustRule = Literal["median", "trimmed"]
 UPDATE_BITS = (32, 8, 4)
 OVERLAP_MAX = 0.5
 """A fifth of a round costs about 2 % of a language model's loss, and a whole round 10 %."""
+EXCHANGE_NOTE_BYTES_MAX = 1024
+"""Five lines of text."""
 SUM_SITES_MAX = 64
 """Sites in one secure sum. Their shares grow with the square of this number: 148 kB for each site."""
 SHARDS_MAX = 256
@@ -527,6 +529,8 @@ class Job(Body):
     """Bits of each value in a round's mean change; see ``has_small_results``."""
     overlap: Annotated[float, Range(0.0, OVERLAP_MAX)] = omitted(0.0)
     """The share of its next round that a site may train before it has the result of the last one."""
+    exchange_note: Annotated[str, AtMost(EXCHANGE_NOTE_BYTES_MAX)] = omitted("")
+    """For display: the keys that its recipe has chosen, and in further lines the figures that led to them."""
 
     @property
     def shared_name(self) -> str:
@@ -547,6 +551,16 @@ class Job(Body):
         has_length = self.round_steps or self.round_seconds or self.passes
         has_new_exchange = self.has_small_results or self.overlap or (self.is_quantized and self.ranges > 1)
         return bool(self.shared_name or self.shared_data or has_length or self.takes_run or has_new_exchange)
+
+    @property
+    def may_tie_once(self) -> bool:
+        """The ``ties_once`` of a new job.
+
+        Older sites cannot train such a job, and one may join at any time: so it must be a job that they never take part
+        in. Clipping, noise and the robust rules measure the whole update, so their results would change.
+        """
+        measures_update = self.privacy.epsilon or self.privacy.secure_sum or self.robust_rule
+        return bool(self.code) and self.is_split and not measures_update
 
     @property
     def has_small_results(self) -> bool:

@@ -260,6 +260,32 @@ class JobReadiness(TypedDict):
     can_begin: bool
 
 
+class LinkTestRequest(TypedDict):
+    """The name of the site to receive from."""
+
+    source: str
+
+
+class LinkSpeed(TypedDict):
+    """How fast blobs would come from there."""
+
+    bytes_per_s: float
+    round_trip_s: float
+
+
+class FillerRequest(TypedDict):
+    """How long the filler is to be."""
+
+    bytes: int
+
+
+class LinkFiller(TypedDict):
+    """Text without a meaning, and the site's ``serving.blob_bytes_per_s``."""
+
+    filler: str
+    limit_bytes_per_s: int
+
+
 class DatasetNames(TypedDict):
     """The site's data sets."""
 

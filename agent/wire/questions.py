@@ -132,6 +132,10 @@ HELD_SHARDS = Question("held-shards", types.Nothing, SiteShards, "members", "no 
 JOB_READINESS = Question(
     "job-readiness", types.DraftedJob, types.JobReadiness, "members", "no data", Capability.MOVED_CLASSES
 )
+LINK_TEST = Question("link-test", types.LinkTestRequest, types.LinkSpeed, "members", "no data", Capability.SPLITS_JOBS)
+LINK_FILLER = Question(
+    "link-filler", types.FillerRequest, types.LinkFiller, "members", "no data", Capability.SPLITS_JOBS
+)
 PRIVACY_ACCOUNT = Question(
     "privacy-account", types.AccountRequest, types.JobAccount, "members", "open to members", _SINCE_0_2
 )

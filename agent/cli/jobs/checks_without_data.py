@@ -5,13 +5,14 @@ The job's code runs once, in the same sandbox as at a site.
 
 import sys
 import tempfile
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from agent.cli.jobs.code_recipes import with_recipe_name
 from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.model_use import names_in
 from agent.cli.jobs.replaced_version import ReplacedVersion
+from agent.cli.jobs.train_signature import takes_run
 from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.system.extras import install_advice
 from agent.drivers.system.installed_packages import version_of
@@ -23,10 +24,11 @@ from agent.foundation.ids import ID_BYTES, Digest, JobId
 from agent.logic.bundles.code_bundle import CodeBundle, words
 from agent.logic.bundles.missing_packages import lacking
 from agent.logic.federation.job_spec import JobSpec
+from agent.logic.federation.planning.round_estimate import VALUE_BYTES
 from agent.logic.serving.named.model_names import ModelNames
 from agent.logic.training.code_report_filter import NO_EXAMPLE_HERE
 from agent.logic.training.onnx_size import warn_of_onnx_size
-from agent.logic.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed, LoadReply
 from agent.wire.data_report import COLUMNS_MAX, NAME_CHARS_MAX
 
 LOGS = "; see `atoll job logs`"
@@ -36,8 +38,20 @@ OF_MACHINE = ("ModuleNotFoundError", "ImportError")
 """Errors that may be specific to this machine, because sites may have other packages installed."""
 
 
-def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, has_kind: bool = False) -> str:
-    """Build the model with its base; return the job's ``publish_as``.
+@dataclass(frozen=True, slots=True)
+class BuiltModel:
+    """What the submission knows of a job's model."""
+
+    kind: str = ""
+    """The job's ``publish_as``."""
+    values: int | None = None
+    """The parameters that travel."""
+    origin: str = "counted in the model"
+    """How they were found, or why they were not."""
+
+
+def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, has_kind: bool = False) -> BuiltModel:
+    """Build the model with its base.
 
     The model is also exported if the job publishes it and has an ``example``. These checks are left to the sites if
     this machine lacks Linux, PyTorch or a package that the code needs, or if the model's shape depends on the data.
@@ -52,13 +66,13 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
             files = JobFiles(Path(scratch, "code"), base)
             files.code.write_bytes(replace(code, wheels=()).packed())
             try:
-                kind = run_blocking(_build(spec, code, files, Path(scratch, "jobs")))
+                built = run_blocking(_build(spec, code, files, Path(scratch, "jobs")))
             except AttemptFailed as error:
                 why = str(error).removesuffix(LOGS)
                 if error.cause == "code" and not any(attribute in why for attribute in OF_MACHINE):
                     raise UsageError(why) from None
             else:
-                return spec.publish_as or kind
+                return BuiltModel(spec.publish_as or built.kind, built.size.shared_values)
     if code.has_base_folder and spec.publish and not has_kind and not code.has_predict:
         remedy = install_advice("train") if lacking(_BUILDERS, version_of) else "correct that"
         remedy = remedy if IS_LINUX else "submit it from a machine with Linux"
@@ -70,7 +84,25 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
                 'or "" for ONNX'
             ),
         )
-    return spec.publish_as
+    return BuiltModel(spec.publish_as, origin=why)
+
+
+def build_shipped_recipe(spec: JobSpec) -> BuiltModel:
+    """Count the parameters of a recipe that is part of this program."""
+    if why := why_no_trainer(("torch",)):
+        return BuiltModel(origin=why)
+    with tempfile.TemporaryDirectory(prefix="atoll-submit-") as scratch:
+        file_bytes = run_blocking(_measure_first_parameters(spec, Path(scratch)))
+    return BuiltModel(values=file_bytes // VALUE_BYTES, origin="if the pictures have 28 x 28 pixels")
+
+
+async def _measure_first_parameters(spec: JobSpec, folder: Path) -> int:
+    trainers = Trainers(jobs_dir=folder)
+    try:
+        job = replace(spec, start="").job(identifier=JobId("site-1"), committee=())
+        return (await trainers.initialise(job)).stat().st_size
+    finally:
+        await trainers.close()
 
 
 def foreseen_differences(
@@ -114,9 +146,10 @@ async def _exported_names(
         await trainers.close()
 
 
-async def _build(spec: JobSpec, code: CodeBundle, files: JobFiles, folder: Path) -> str:
+async def _build(spec: JobSpec, code: CodeBundle, files: JobFiles, folder: Path) -> LoadReply:
     digest = Digest(bytes(ID_BYTES))  # it only names the parameters
     job = with_recipe_name(spec.with_code(digest).job(identifier=JobId("site-1"), committee=()), spec)
+    job = replace(job, ties_once=replace(job, takes_run=takes_run(code)).may_tie_once)
     trainers = Trainers(jobs_dir=folder)
     try:
         built = await trainers.build(job, files)
@@ -129,6 +162,6 @@ async def _build(spec: JobSpec, code: CodeBundle, files: JobFiles, folder: Path)
             except AttemptFailed as error:
                 if error.cause != "site":  # the word is no function
                     raise
-        return kind
+        return built
     finally:
         await trainers.close()

@@ -26,6 +26,7 @@ from agent.cli.jobs.training_formatting import (
     columns_of,
     ended_before_epochs,
     epochs_done,
+    format_exchange_note,
     least_busy_first,
     open_round_in_words,
     print_sites,
@@ -204,14 +205,25 @@ def _settings(answer: JobDetails) -> Iterator[str]:
     if (rule := answer.rule) != "mean":
         most = answer.bad_sites_max
         yield f"rule: {clean(rule)}" + (f", bad_sites_max = {most}" if most else "")
-    if (bits := answer.update_bits) != UPDATE_BITS[0]:
-        yield f"updates: {bits} bits for each value"
+    yield from _exchange_settings(answer)
     if on_gpu := answer.gpu_sites:
         yield f"on a GPU: {clean(on_gpu)}"
     if start := answer.start:
         yield f"{'only evaluates' if answer.evaluate_only else 'starts from'}: {clean(start)}"
     if sampled := answer.sites_per_round:
         yield f"sites per round: {sampled}, drawn at random; each round's metrics come from one such sample"
+
+
+def _exchange_settings(answer: JobDetails) -> Iterator[str]:
+    if (bits := answer.update_bits) != UPDATE_BITS[0]:
+        yield f"updates: {bits} bits for each value"
+    if (bits := answer.result_bits) != UPDATE_BITS[0]:
+        yield f"results: {bits} bits for each value, from which each site computes the parameters"
+    if answer.ranges > 1:
+        yield f"ranges: up to {answer.ranges} sites each average a part"
+    if answer.overlap:
+        yield f"overlap: sites train up to {answer.overlap:.0%} of the next round while their updates travel"
+    yield from format_exchange_note(answer.exchange_note)
 
 
 def _print_election(election: Vacancy | None) -> None:

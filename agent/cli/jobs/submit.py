@@ -4,7 +4,7 @@ import argparse
 import json
 import re
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -13,15 +13,23 @@ from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_
 from agent.cli.bundles.wheel_targets import sites
 from agent.cli.datasets.queries import read_dataset
 from agent.cli.jobs.base_model_checks import BaseFile, prepared_base
-from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
+from agent.cli.jobs.checks_without_data import (
+    BuiltModel,
+    build_shipped_recipe,
+    check_without_data,
+    foreseen_differences,
+)
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes, with_recipe_name
+from agent.cli.jobs.estimate_report import format_estimate, report_estimate
 from agent.cli.jobs.privacy_steps import PrivacySteps
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
+from agent.cli.jobs.round_planning import GivenFigures, find_basis, has_choice, read_given_figures, with_chosen_exchange
 from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import Start, check_start_fits, prepared_start
 from agent.cli.jobs.status import ENDED, follow
 from agent.cli.jobs.train_signature import takes_run
+from agent.cli.jobs.training_formatting import format_exchange_note
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import check_can_publish, find_bodies, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient, Json
@@ -33,14 +41,18 @@ from agent.drivers.model_files.safetensors_files import read_header
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import UsageError
+from agent.foundation.ids import ID_BYTES
 from agent.foundation.toml_reading import parse_toml
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.federation.job_spec_code_keys import BUNDLED
 from agent.logic.federation.job_spec_code_recipes import with_recipe_code
+from agent.logic.federation.planning.exchange_choice import CHOSEN_KEYS
+from agent.logic.federation.state.job_register_transitions import blob_digest
 from agent.logic.identity.certificates import key_id
 from agent.logic.identity.publisher_scope import check_result_place
 from agent.logic.identity.submitters import own_job_id
+from agent.wire.answers.datasets import DatasetDetails
 from agent.wire.answers.jobs import JobDraft, JobList
 from agent.wire.catalog_documents import Deployment, Job
 
@@ -55,6 +67,7 @@ class SubmitOptions:
     file: Path
     replace: bool = False
     """Cancel the standing jobs of the same name."""
+    given: GivenFigures = field(default_factory=GivenFigures)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,10 +79,13 @@ class SubmittedJob:
     """The sites that decide on its rounds."""
     code: str
     """The digest of its code, which operators approve; empty if it has none."""
+    exchange: Json = field(default_factory=dict)
+    """If its recipe has chosen how updates travel: ``CHOSEN_KEYS``, and the ``exchange_note``."""
 
     def as_json(self) -> Json:
         """Return what ``--json`` prints."""
-        return {"id": self.id, "committee": [*self.committee], **({"code": self.code} if self.code else {})}
+        code = {"code": self.code} if self.code else {}
+        return {"id": self.id, "committee": [*self.committee], **code, **self.exchange}
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,13 +103,25 @@ class _PreparedJob:
     replaced: ReplacedVersion
     is_publishers: bool
     """Whether a publisher's key signs it."""
+    file_keys: Json
+    """As the author has written them."""
+    built: BuiltModel
+
+
+def read_submit_options(args: argparse.Namespace) -> SubmitOptions:
+    """Return what the command line asks for."""
+    return SubmitOptions(args.file, args.replace, read_given_figures(args))
 
 
 def submit(args: argparse.Namespace) -> int:
     """Run ``atoll job submit``."""
     caller = command_caller(args)
-    job = submit_job(SubmitOptions(args.file, args.replace), caller)
+    if args.dry_run:
+        return _print_estimate(args, caller)
+    job = submit_job(read_submit_options(args), caller)
     if not args.json:
+        for line in format_exchange_note(job.exchange.get("exchange_note", "")):
+            print(line)
         print(f"submitted {job.id} (committee of {len(job.committee)})")
         if job.code:
             print(f"at sites that require approval, run: atoll code approve {job.code[:12]}")
@@ -104,19 +132,59 @@ def submit(args: argparse.Namespace) -> int:
     return follow(caller.client, job.id, as_json=args.json) if args.watch else 0
 
 
+def _print_estimate(args: argparse.Namespace, caller: Caller) -> int:
+    if args.watch or args.replace:
+        raise UsageError("--dry-run starts no job, so it takes neither --watch nor --replace", mend="leave them out")
+    report = estimate_job(read_submit_options(args), caller)
+    if args.json:
+        print_json(report)
+    else:
+        print(*format_estimate(report), "nothing was submitted", sep="\n")
+    return 0
+
+
+def estimate_job(options: SubmitOptions, caller: Caller) -> Json:
+    """Check the file and estimate a round. Nothing is uploaded or signed.
+
+    Raises:
+        UsageError: the job has a mistake, or trains no PyTorch model.
+    """
+    with reporting_to(caller.reporter), ExitStack() as temporary:
+        prepared = _prepare(options.file, caller, temporary, is_dry_run=True)
+        if prepared.spec.trees or prepared.spec.evaluate_only:
+            raise UsageError("--dry-run estimates only jobs that train a PyTorch model", mend="use atoll job try")
+        draft, job = _draft_without_uploads(caller.client, prepared)
+        _warn(draft.warning)
+        built = prepared.built if prepared.code else build_shipped_recipe(prepared.spec)
+        basis = find_basis(caller.client, job, built, options.given)
+    if has_choice(job, prepared.file_keys, prepared.built, options.given):
+        job = with_chosen_exchange(job, prepared.file_keys, basis)
+    return report_estimate(job, basis)
+
+
+def _draft_without_uploads(client: AdminClient, prepared: _PreparedJob) -> tuple[JobDraft, Job]:
+    """Only the code gets its real digest, by which the site finds earlier jobs."""
+    keys = {key: bytes(ID_BYTES).hex() for key in ("base", "start") if prepared.keys.get(key)}
+    if prepared.code is not None:
+        keys["code"] = blob_digest(prepared.code.packed()).hex()
+    draft, job = _draft_job(client, prepared.keys | keys, replace(prepared, start=None))
+    return draft, with_recipe_name(job, prepared.spec)
+
+
 def submit_job(options: SubmitOptions, caller: Caller) -> SubmittedJob:
     """Check the file, let the site choose id and committee, sign, and submit."""
     with reporting_to(caller.reporter):
         with ExitStack() as temporary:
             prepared = _prepare(options.file, caller, temporary)
-            draft, job, older = caller.client.at_one_site(lambda: _upload_and_submit(prepared, caller))
+            draft, job, older = caller.client.at_one_site(lambda: _upload_and_submit(prepared, options.given, caller))
         # Only now, so that a refused job cancels nothing.
         _settle_older(caller, older, replaces=options.replace)
         privacy = load_part(PrivacySteps)()
         privacy.note_job(prepared.spec, options.file, job.id)
         # Older agents send no warning.
         _warn(draft.warning, *privacy.list_warnings(job))
-    return SubmittedJob(job.id, tuple(draft.committee), job.code.hex())
+    exchange = {key: getattr(job, key) for key in (*CHOSEN_KEYS, "exchange_note")} if job.exchange_note else {}
+    return SubmittedJob(job.id, tuple(draft.committee), job.code.hex(), exchange)
 
 
 def read_job_file(file: Path) -> tuple[Json, JobSpec]:
@@ -174,48 +242,71 @@ def _draft_job(client: AdminClient, raw: dict[str, Any], prepared: _PreparedJob)
     return draft, job
 
 
-def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
-    raw, spec = read_job_file(file)  # before the agent is asked
-    raw = with_recipe_code(raw)
+def _prepare(file: Path, caller: Caller, temporary: ExitStack, *, is_dry_run: bool = False) -> _PreparedJob:
+    """A dry run uses no key, and collects no statistics, which may cost epsilon."""
+    file_keys, spec = read_job_file(file)  # before the agent is asked
+    raw = with_recipe_code(file_keys)
     code = make_bundle(spec, file) if spec.code else None
-    signer, client = caller.signer, caller.client
+    client = caller.client
     dataset = read_dataset(client, spec.shared_name) if spec.shared_name else None
     if dataset is not None and (residency := dataset.residency) and not spec.residency:
         raw, spec = {**raw, "residency": residency}, replace(spec, residency=tuple(residency))
-    publisher = check_can_publish(client, signer, "job", spec.residency, model=spec.publish).publisher
-    if publisher is not None and spec.publish:
-        deploy_sites = spec.deploy_sites or publisher.sites
-        check_result_place(publisher, Deployment(spec.publish, "", deploy_sites))
-        raw = {**raw, "deploy_sites": list(deploy_sites)}
-    if code is not None and spec.statistics:
+    raw, is_publishers = (raw, False) if is_dry_run else _check_signer(raw, spec, caller)
+    lacks_statistics = is_dry_run and bool(spec.statistics)
+    if code is not None and spec.statistics and not lacks_statistics:
         code = load_part(PrivacySteps)().add_statistics_of_sites(code, spec, file, caller)
     code, base = temporary.enter_context(prepared_base(spec, file, code, will_train=False))
-    if code and dataset is not None and dataset.columns is not None and (recipe := find_code_recipe(spec)):
-        columns = {column.name: column.kind for column in dataset.columns}
-        recipe.check_dataset(spec, code, columns, dataset.sequence or 0)
+    _check_shared_columns(spec, code, dataset)
     base_path = None if base is None else base.path
-    has_kind = "publish_as" in raw
-    if code and (base or spec.publish) and (kind := check_without_data(spec, code, base_path, has_kind=has_kind)):
-        raw = {**raw, "publish_as": kind}
+    built = BuiltModel(origin="the code needs the sites' statistics" if lacks_statistics else "")
+    if code and (base or spec.publish or is_dry_run) and not lacks_statistics:
+        built = check_without_data(spec, code, base_path, has_kind="publish_as" in raw)
+    if built.kind:
+        raw = {**raw, "publish_as": built.kind}
     replaced = replaced_version(client, spec, raw, has_predict=code is not None and code.has_predict)
-    _warn(*foreseen_differences(spec, code, base_path, replaced, raw.get("publish_as", "")))
+    if not lacks_statistics:
+        _warn(*foreseen_differences(spec, code, base_path, replaced, raw.get("publish_as", "")))
     _warn(*lost_classes(code, replaced))
     start = temporary.enter_context(prepared_start(spec, file, lambda: client))
+    if start is not None and code is not None and read_header(start.path).is_large:
+        code = replace(code, has_large_files=True)
     is_start_altered = False
-    if start is not None:
-        if code is not None and read_header(start.path).is_large:
-            code = replace(code, has_large_files=True)
+    if start is not None and not lacks_statistics:
         check_start_fits(spec, start, code, base_path)
         is_start_altered = match_start(start, code, base, lambda: client)
     wheels = None
     if code is not None:
-        raw = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}
-        if spec.protected_column:  # floors and ledgers read it from the job's document
-            raw["group_column"] = spec.protected_column
+        raw = _without_bundled_keys(raw, spec)
         target = sites(is_login=client.is_login)
         wheels = temporary.enter_context(locked_wheels(spec.needs, wheels_folder(spec, file), target=target))
         code = replace(code, wheels=wheels.lock)
-    return _PreparedJob(spec, raw, code, wheels, base, start, is_start_altered, replaced, publisher is not None)
+    return _PreparedJob(
+        spec, raw, code, wheels, base, start, is_start_altered, replaced, is_publishers, file_keys, built
+    )
+
+
+def _check_signer(raw: Json, spec: JobSpec, caller: Caller) -> tuple[Json, bool]:
+    """Return the keys within what the caller's key may sign, and whether it is a publisher's."""
+    signer = caller.signer
+    publisher = check_can_publish(caller.client, signer, "job", spec.residency, model=spec.publish).publisher
+    if publisher is not None and spec.publish:
+        deploy_sites = spec.deploy_sites or publisher.sites
+        check_result_place(publisher, Deployment(spec.publish, "", deploy_sites))
+        raw = {**raw, "deploy_sites": list(deploy_sites)}
+    return raw, publisher is not None
+
+
+def _check_shared_columns(spec: JobSpec, code: CodeBundle | None, dataset: DatasetDetails | None) -> None:
+    if code and dataset is not None and dataset.columns is not None and (recipe := find_code_recipe(spec)):
+        columns = {column.name: column.kind for column in dataset.columns}
+        recipe.check_dataset(spec, code, columns, dataset.sequence or 0)
+
+
+def _without_bundled_keys(raw: Json, spec: JobSpec) -> Json:
+    keys = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}
+    if spec.protected_column:  # floors and ledgers read it from the job's document
+        keys["group_column"] = spec.protected_column
+    return keys
 
 
 def _upload(client: AdminClient, prepared: _PreparedJob) -> Json:
@@ -236,11 +327,14 @@ def _upload(client: AdminClient, prepared: _PreparedJob) -> Json:
     return keys
 
 
-def _upload_and_submit(prepared: _PreparedJob, caller: Caller) -> tuple[JobDraft, Job, list[Job]]:
+def _upload_and_submit(prepared: _PreparedJob, given: GivenFigures, caller: Caller) -> tuple[JobDraft, Job, list[Job]]:
     """Return the site's draft, the job, and older standing jobs of its name. This can be repeated at another site."""
     client = caller.client
     draft, job = _draft_job(client, prepared.keys | _upload(client, prepared), prepared)
     job = with_recipe_name(job, prepared.spec)
+    # Older sites take no part in the recipe's jobs anyway, so the draft's committee is right for any choice.
+    if has_choice(job, prepared.file_keys, prepared.built, given):
+        job = with_chosen_exchange(job, prepared.file_keys, find_basis(client, job, prepared.built, given))
     job = replace(job, contract=prepared.replaced.contract, is_start_altered=prepared.is_start_altered)
     author = key_id(caller.signer.public_key())
     if prepared.is_publishers or is_submitter(client, author):

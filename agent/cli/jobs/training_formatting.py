@@ -126,3 +126,9 @@ def print_sites(training: Training | None) -> None:
     if omitted > 0:
         rows[half:-half] = [(f"({omitted} more, see --json)", *["..."] * len(names))]
     print_table(("site, in the last rounds", *(TITLES[name] for name in names)), rows, nothing="")
+
+
+def format_exchange_note(note: str) -> list[str]:
+    """Return the lines that say what a job's recipe has chosen, and why; none without a ``Job.exchange_note``."""
+    lines = [*map(clean, note.splitlines())]
+    return [f"the recipe {lines[0]}", *(f"  {line}" for line in lines[1:])] if lines else []

@@ -167,6 +167,13 @@ def watts(text: str) -> float:
     return float(text)
 
 
+def positive(text: str) -> float:
+    """A number above 0, such as 0.5, 200 or 135e6."""
+    if not re.fullmatch(r"\d{1,12}(\.\d{1,6})?(e\d)?", text) or not float(text):
+        raise argparse.ArgumentTypeError(f"{text[:80]!r} is not a number above 0, such as 0.5, 200 or 135e6")
+    return float(text)
+
+
 def tiers(text: str) -> tuple[str, ...]:
     """Tiers separated by commas."""
     found = tuple(dict.fromkeys(part.strip() for part in text.split(",")))

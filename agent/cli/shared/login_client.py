@@ -48,6 +48,7 @@ SHOWN_FROM_BYTES = 1 << 20
 _ONLY_READ = (
     "/1/publishing/",
     "/1/jobs/draft",
+    "/1/jobs/survey",
     "/1/dataset-",
     "/1/contracts",
     "/1/uploads/",

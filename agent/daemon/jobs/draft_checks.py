@@ -1,11 +1,12 @@
 """Checks a drafted job against what only a site knows: earlier jobs, deployments, and the versions of the members."""
 
-from agent.daemon.core.site_names import name_of
+from agent.daemon.core.site_names import name_of, name_some
 from agent.foundation.errors import Refused
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment, Job, Key
+from agent.wire.membership_records import Feature
 from agent.wire.residency_matching import stays_within
 
 
@@ -54,6 +55,20 @@ def unserved_result(site: Site, job: Job) -> str:
     return (
         f"applications will still get {deployment.model}:{deployment.version}, because its deployment has no rollout;"
         f" to let this job replace it, apply [deployment.{deployment.model}.rollout] (docs/publish/rollouts.md)"
+    )
+
+
+def warn_of_launchers(site: Site, job: Job) -> str:
+    """Warn if a living site could not follow the job's ``overlap``; else empty."""
+    if not job.overlap:
+        return ""
+    living = [site.swim.record, *(member.record for member in site.swim.members().values() if member.state == "alive")]
+    launching = [record.site for record in living if record.features & Feature.LAUNCHER]
+    if not (sites := [other for other in launching if site.site_jobs.may_hold(job, other)]):
+        return ""
+    return (
+        f"a site with a launcher cannot overlap ({name_some(site, sites)}): if it takes part, it trains only once it"
+        " has the round's parameters, and the others wait for it"
     )
 
 

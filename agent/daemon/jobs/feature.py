@@ -2,15 +2,15 @@
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from functools import partial
-from typing import Any
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
 from agent.config.data_origins import dataset_origin
 from agent.config.holding_kinds import BUDGETS, TRAINING, VOTES, HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.data_provenance import answer_with, figures_of, itemized
+from agent.daemon.api.data_provenance import Answerer, answer_with, figures_of, itemized
 from agent.daemon.api.roles import LoginRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Audience, Finding, for_each, problem_if
@@ -36,8 +36,11 @@ from agent.logic.training.origin_policy import job_origins
 from agent.wire.answers.status import JobsStatus
 from agent.wire.catalog_documents import Job, ModelVersion, Reviewer
 from agent.wire.origin import Origin
-from agent.wire.question_types import DatasetNames, JobReadiness
-from agent.wire.questions import CODE_WAITING, DATASET_NAMES, JOB_READINESS
+from agent.wire.question_types import DatasetNames, JobReadiness, LinkFiller, LinkSpeed
+from agent.wire.questions import CODE_WAITING, DATASET_NAMES, JOB_READINESS, LINK_FILLER, LINK_TEST
+
+if TYPE_CHECKING:
+    from agent.daemon.jobs.link_tests import LinkTests
 
 JOBS_AGE_S = 10.0
 """A site that does not follow a job reads it at most this often, because monitoring may poll every site."""
@@ -123,6 +126,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         routes=[
             *jobs.routes(),
             _contract_route(core),
+            _survey_route(core, jobs),
             *code.routes(),
             *reviews.routes(),
             *AdminCommittees(
@@ -139,6 +143,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             answer_with(CODE_WAITING, reviews.answer),
             answer_with(DATASET_NAMES, dataset_names),
             answer_with(JOB_READINESS, job_readiness),
+            *_link_questions(core),
         ],
         checks=[itemized(partial(_checks, core), origins)],
         status=itemized(status),
@@ -207,3 +212,28 @@ def _contract_route(core: Core) -> web.RouteDef:
         return await answer_contract(core, request)
 
     return LoginRoute("submitter", web.post("/1/contracts", find), is_change=False)
+
+
+def _survey_route(core: Core, jobs: AdminJobs) -> web.RouteDef:
+    async def survey(request: web.Request) -> web.Response:
+        from agent.daemon.jobs.job_survey import answer_survey  # noqa: PLC0415 - few jobs need it
+
+        return await answer_survey(core, jobs.figures, request)
+
+    return LoginRoute("submitter", web.post("/1/jobs/survey", survey), is_change=False)
+
+
+def _link_questions(core: Core) -> list[Answerer]:
+    @cache
+    def load_tests() -> "LinkTests":
+        from agent.daemon.jobs.link_tests import LinkTests  # noqa: PLC0415 - few jobs need it
+
+        return LinkTests(core)
+
+    async def test(arguments: Mapping[str, Any], _by: str) -> LinkSpeed:
+        return await load_tests().answer_test(arguments)
+
+    async def fill(arguments: Mapping[str, Any], _by: str) -> LinkFiller:
+        return load_tests().answer_filler(arguments)
+
+    return [answer_with(LINK_TEST, test), answer_with(LINK_FILLER, fill)]

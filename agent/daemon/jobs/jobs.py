@@ -462,7 +462,7 @@ class AdminJobs:
         """
         from agent.daemon.datasets.job_drafts import resolve_shared_data  # noqa: PLC0415
         from agent.daemon.jobs.draft_checks import check_earlier_residency, check_recipe_is_understood  # noqa: PLC0415
-        from agent.daemon.jobs.tied_weights import digest_in_rounds, may_tie_once  # noqa: PLC0415
+        from agent.daemon.jobs.tied_weights import digest_in_rounds  # noqa: PLC0415
 
         base = spec.base and await asyncio.to_thread(digest_in_rounds, self._blobs, spec.base)
         check_earlier_residency(self._site, replace(spec, base=base), start_job)
@@ -494,7 +494,7 @@ class AdminJobs:
                 )
             job = replace(job, trees=replace(job.trees, has_fine_bins=False))
         if job.code or job.base or job.start:
-            job = replace(job, origin=self._site.me, start_job=start_job, ties_once=may_tie_once(job))
+            job = replace(job, origin=self._site.me, start_job=start_job, ties_once=job.may_tie_once)
         return spec.dated(replace(job, shared_data=shared_data), wall_s())
 
     def _with_older_trees(self, job: Job) -> list[SiteId]:
@@ -521,10 +521,11 @@ class AdminJobs:
             UsageError: its epochs need more rounds than a job can have.
         """
         from agent.daemon.datasets.job_drafts import check_length, has_shared_namesake  # noqa: PLC0415
-        from agent.daemon.jobs.draft_checks import unserved_result  # noqa: PLC0415
+        from agent.daemon.jobs.draft_checks import unserved_result, warn_of_launchers  # noqa: PLC0415
 
         missing = "" if job.shared_name else without_data(job.dataset, self._site.settings.datasets, this_site())
         found = [missing, unserved_result(self._site, job), check_length(self._site, job)]
+        found.append(warn_of_launchers(self._site, job))
         if has_shared_namesake(self._site, job.dataset):
             found.append(f'for the shared dataset of that name, write dataset = "shared:{job.dataset}"')
         if not missing and not self._site.settings.can_train:

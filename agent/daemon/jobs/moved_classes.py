@@ -38,8 +38,8 @@ class MovePlan:
     warning: str = ""
 
 
-def report_readiness(site: Site, arguments: Mapping[str, Any]) -> JobReadiness:
-    """Answer whether this site could make the first parameters of a drafted job.
+def read_drafted_job(arguments: Mapping[str, Any]) -> Job:
+    """Return the job of a ``DraftedJob``.
 
     Raises:
         Malformed: the arguments hold no job.
@@ -50,6 +50,12 @@ def report_readiness(site: Site, arguments: Mapping[str, Any]) -> JobReadiness:
         raise Malformed("the question's body is not base64") from None
     if not isinstance(job, Job):
         raise Malformed("the question's body is not a job")
+    return job
+
+
+def report_readiness(site: Site, arguments: Mapping[str, Any]) -> JobReadiness:
+    """Answer whether this site could make the first parameters of a drafted job; errors as ``read_drafted_job``."""
+    job = read_drafted_job(arguments)
     context = site.job_context
     has_data = "data" in context.permissions(job)
     allows_code = context.may_run(job) or context.awaits_code(job)

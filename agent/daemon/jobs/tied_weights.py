@@ -1,4 +1,4 @@
-"""Decides whether a job's tied weights travel once, and gives users a result that has them under each name."""
+"""Gives users a result that has tied weights under each name, although they have travelled once."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -11,17 +11,6 @@ from agent.drivers.model_files.safetensors_files import read_header
 from agent.drivers.model_files.untied_parameters import untied
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest
-from agent.wire.catalog_documents import Job
-
-
-def may_tie_once(job: Job) -> bool:
-    """Return ``Job.ties_once`` for a new job.
-
-    Older sites cannot train such a job, and one may join at any time: so it must be a job that they never take part in.
-    Clipping, noise and the robust rules measure the whole update, so their results would change.
-    """
-    measures_update = job.privacy.epsilon or job.privacy.secure_sum or job.robust_rule
-    return bool(job.code) and job.is_split and not measures_update
 
 
 async def store_untied(blobs: BlobStore, parameters: Digest) -> Digest:

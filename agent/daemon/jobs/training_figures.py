@@ -3,6 +3,7 @@
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
+from statistics import median
 
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.foundation.errors import AtollError
@@ -50,6 +51,13 @@ class TrainingFigures:
         """
         of_region = await self._read(region, recent_rounds(region.history)) if region else []
         return self._training(machine, await self._read(machine, recent_rounds(machine.history)), of_region)
+
+    async def measure_training_s(self, machine: JobMachine) -> float | None:
+        """Return for how long the slowest site has trained in a typical one of the last rounds; None if not known."""
+        rounds = await self._read(machine, recent_rounds(machine.history))
+        seconds = ([update.seconds for update in work.updates if update.seconds is not None] for work in rounds)
+        slowest = [max(of_round) for of_round in seconds if of_round]
+        return median(slowest) if slowest else None
 
     async def add_to_rounds(self, machine: JobMachine, rows: Sequence[RoundRow]) -> None:
         """Give each row the figures of its round."""

@@ -17,6 +17,7 @@ from agent.foundation.ids import Digest, short
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import Woke
 from agent.logic.distribution.chunk_set import ChunkSet
+from agent.logic.distribution.coding_choice import STREAMED_BYTES_MIN
 from agent.logic.distribution.fetch_events import (
     AvailabilityFailed,
     AvailabilityReceived,
@@ -40,8 +41,6 @@ from agent.logic.distribution.tensor_layout import Layout, parse_layout
 if TYPE_CHECKING:
     from agent.drivers.blobs.chunk_reuse import ChunkReuse
 
-STREAMED_BYTES_MIN: Final = 8 << 20
-"""Less comes chunk by chunk: a stream costs five round trips, and may have to start a process at each site."""
 METERED_STREAMED_BYTES_MIN: Final = 1 << 20
 """If a site pays for its traffic: only streams carry differences and compressed chunks."""
 

@@ -4,6 +4,8 @@ from typing import Final
 
 BOTH_ENDS: Final = 2.0
 """Coding pays if it saves the link more time than it takes at both ends, which is about twice the sender's time."""
+STREAMED_BYTES_MIN: Final = 8 << 20
+"""Less comes chunk by chunk: a stream costs five round trips, and may have to start a process at each site."""
 FAST_BYTES_PER_S: Final = 125e6
 """Beyond 1 Gbit/s, hardly any coding pays, so none is even tried, and the libraries for it are not loaded."""
 CHUNKS_PER_TRIAL: Final = 32

@@ -221,6 +221,11 @@ class JobOutcome(MetricNotes):
     rule: str = "mean"
     bad_sites_max: int | None = None
     update_bits: int = 32
+    result_bits: int = 32
+    ranges: int = 1
+    overlap: float = 0.0
+    exchange_note: str = ""
+    """Which of these four its recipe has chosen, and in further lines why."""
     metrics_noise: float | None = None
     """The rows by which each count of a site is typically off; 0 if no metrics leave; None without epsilon."""
     repeat: Cycles | None = None
@@ -481,6 +486,39 @@ class JobDraft(MovedStart):
     body: str
     """The document to sign, in base64."""
     warning: str = ""
+
+
+class MeasuredLinks(JsonObject):
+    """What a sample of a job's sites has just measured."""
+
+    bytes_per_s: list[float]
+    round_trip_s: float
+    untested: dict[str, str]
+    """Why not, by the site's name."""
+
+
+class EarlierRounds(JsonObject):
+    """A job with the same code and data."""
+
+    job: str
+    training_s: float
+    """Of its slowest site, for as many steps as the new job has in a round."""
+    parameters_bytes: int | None
+
+
+class JobSurvey(JsonObject):
+    """``POST /1/jobs/survey``: what a drafted job would meet."""
+
+    sites: int
+    """Those that offer it their data."""
+    uncounted_sites: list[str]
+    """Those that have not answered."""
+    region_sites: list[int]
+    has_hidden_sites: bool
+    has_launcher_sites: bool
+    """Such a site cannot overlap, and the others wait for it."""
+    links: MeasuredLinks | None
+    earlier: EarlierRounds | None
 
 
 class ServedContract(JsonObject):

@@ -348,5 +348,5 @@ def test_a_sparse_llama_of_140_gb_passes_the_checks_of_a_submission(tmp_path) ->
     with prepared_base(spec, file, make_bundle(spec, file), will_train=False) as (code, base):
         assert base.content.size > 140e9
         with measured("building the model") as peaks:
-            assert check_without_data(spec, code, base.path) == "language", "a trainer has built it"
+            assert check_without_data(spec, code, base.path).kind == "language", "a trainer has built it"
     assert peaks["one"] < 2 * GIB

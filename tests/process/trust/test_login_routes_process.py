@@ -57,7 +57,7 @@ OPEN = {
     ("reviewer", "submitter", "admin"): "GET /1/code, GET /1/code/{digest}",
     ("submitter", "admin"): """
         POST /1/jobs/draft, GET /1/jobs/{job}/columns, GET /1/jobs/{job}/result/{part}, POST /1/contracts,
-        POST /1/statistics
+        POST /1/statistics, POST /1/jobs/survey
     """,
     ("submitter", "publisher", "admin"): "POST /1/uploads/{digest}, POST /1/upload-room",
     ("publisher", "admin"): """

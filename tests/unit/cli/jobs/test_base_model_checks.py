@@ -104,5 +104,5 @@ def test_a_machine_that_cannot_build_the_model_must_be_told_what_is_published(tm
     with pytest.raises(UsageError, match=r"lacks no-such-package.*publish_as"):
         check_without_data(spec, code, tmp_path)
     for kind in ("language", ""):
-        assert check_without_data(replace(spec, publish_as=kind), code, tmp_path, has_kind=True) == kind
-    assert check_without_data(spec, CODE, tmp_path) == ""
+        assert check_without_data(replace(spec, publish_as=kind), code, tmp_path, has_kind=True).kind == kind
+    assert check_without_data(spec, CODE, tmp_path).kind == ""

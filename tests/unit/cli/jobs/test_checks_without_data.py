@@ -19,7 +19,7 @@ def check(folder, source, more=""):
     text = f'name = "a"\ncode = "a.py"\ndataset = "d"\npublish = "a"\n{more}'
     (folder / "a.py").write_text(source)
     spec = parse_job_file(tomllib.loads(text), text)
-    return check_without_data(spec, make_bundle(spec, folder / "job.toml"), None)
+    return check_without_data(spec, make_bundle(spec, folder / "job.toml"), None).kind
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from agent.cli.jobs.checks_without_data import BuiltModel
 from agent.logic.bundles.code_bundle import parse_bundle
 from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.logic.federation.job_spec import parse_job_spec
@@ -62,7 +63,7 @@ def test_the_key_is_checked_before_the_base_is_downloaded(atoll, canned, founded
 
 
 def test_the_base_is_uploaded_too(atoll, canned, founded, job, monkeypatch):
-    monkeypatch.setattr("agent.cli.jobs.submit.check_without_data", lambda *_, **__: "")
+    monkeypatch.setattr("agent.cli.jobs.submit.check_without_data", lambda *_, **__: BuiltModel())
     header = b'{"a":{"dtype":"F32","shape":[1],"data_offsets":[0,4]}}'
     file = len(header).to_bytes(8, "little") + header + bytes(4)
     (job.parent / "model.safetensors").write_bytes(file)
