@@ -531,6 +531,11 @@ class Job(Body):
     """The share of its next round that a site may train before it has the result of the last one."""
     exchange_note: Annotated[str, AtMost(EXCHANGE_NOTE_BYTES_MAX)] = omitted("")
     """For display: the keys that its recipe has chosen, and in further lines the figures that led to them."""
+    cuts_quantized_updates: bool = omitted(False)
+    """Its file has ``update_bits`` and ``ranges``, which older sites cannot combine.
+
+    It is not derived from those two, because earlier releases pack and store a document with both as ``ProtectedJob``.
+    """
 
     @property
     def shared_name(self) -> str:
@@ -549,7 +554,7 @@ class Job(Body):
         They must not read it (``SplitJob``).
         """
         has_length = self.round_steps or self.round_seconds or self.passes
-        has_new_exchange = self.has_small_results or self.overlap or (self.is_quantized and self.ranges > 1)
+        has_new_exchange = self.has_small_results or self.overlap or self.cuts_quantized_updates
         return bool(self.shared_name or self.shared_data or has_length or self.takes_run or has_new_exchange)
 
     @property

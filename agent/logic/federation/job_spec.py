@@ -55,6 +55,7 @@ from agent.wire import messagepack_codec
 from agent.wire.catalog_documents import (
     ROUNDS_MAX,
     SHARED_PREFIX,
+    UPDATE_BITS,
     Correction,
     Job,
     OuterOptimizer,
@@ -299,6 +300,7 @@ class JobSpec:
         values = {field.name: getattr(self, field.name) for field in fields(Job) if field.name in _KEYS}
         values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0, "passes": self.passes}
         values["takes_run"] = self.takes_run
+        values["cuts_quantized_updates"] = self.update_bits != UPDATE_BITS[0] and self.ranges > 1
         if self.trees:
             values |= self.trees.job_fields(self)
         values["privacy"] = replace(self.privacy.document(), group_column=self.protected_column)
