@@ -242,6 +242,12 @@ async def _train(
         print(note_on([*trial.means]))
     if job.is_split and results.rounds[-1].totals != NO_WORK and not as_json:
         print(_describe_work(results.rounds[-1].totals))
+    # So many steps take as long with all the data. With epochs, the last round may have fewer.
+    if job.round_steps and trial.training_s and not (trial.is_complete or as_json):
+        print(
+            f"the last round's training took {trial.training_s:.1f} s; for sites like this machine,"
+            f" `atoll job submit --dry-run --train-seconds {trial.training_s:.3f}` estimates a round"
+        )
 
 
 def _check_work(trial: JobDryRun, results: _Results, job: Job, *, is_shortened: bool) -> None:

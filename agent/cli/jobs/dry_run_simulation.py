@@ -131,6 +131,8 @@ class JobDryRun:
         """Sites that have confirmed its answers."""
         self.update_bytes = 0
         """Size of a site's update in the last round."""
+        self.training_s = 0.0
+        """For how long the slowest site has trained in the last round; 0 if its metrics do not tell."""
         self.files: dict[str, Path] = {}
         """Results so far, by the names that ``atoll job result`` gives them."""
 
@@ -240,6 +242,7 @@ class JobDryRun:
             ),
             [*assigned],
         )
+        self.training_s = max(dict(update.metrics).get("train_s", 0.0) for update in updates)
         self.update_bytes = updates[0].update.stat().st_size
         for site in assigned:
             trainers.gate.carry_rounding_error(self._jobs[site], number)

@@ -131,7 +131,8 @@ def _find_training_s(survey: JobSurvey, job: Job, given: GivenFigures) -> tuple[
     elif survey.earlier is not None:
         seconds, origin = survey.earlier.training_s, f"from the slowest site in {survey.earlier.job}"
     else:
-        return None, "the time of a round's training is unknown; give it with --train-seconds, or set round_seconds"
+        how = "--train-seconds (`atoll job try` measures it)" if job.round_steps else "--train-seconds"
+        return None, f"the time of a round's training is unknown; give it with {how}, or set round_seconds"
     return seconds, f"{seconds:,.1f} s of training in a round, {origin}"
 
 

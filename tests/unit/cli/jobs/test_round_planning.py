@@ -29,9 +29,8 @@ def job_of(keys: dict[str, Any]) -> Job:
 def basis_of(job: Job, mbit: float, built: BuiltModel = MODEL, given: GivenFigures = NOTHING, **more: Any) -> Basis:
     links = MeasuredLinks(bytes_per_s=[mbit * 125_000] * 8, round_trip_s=0.01, untested={})
     survey = {"sites": 8, "uncounted_sites": [], "region_sites": [], "has_hidden_sites": False, "links": links}
-    return describe_basis(
-        JobSurvey(**survey | {"has_launcher_sites": False, "earlier": None} | more), job, built, given
-    )
+    survey |= {"has_launcher_sites": False, "earlier": None}
+    return describe_basis(JobSurvey(**survey | more), job, built, given)
 
 
 def choose(keys: dict[str, Any], mbit: float, **more: Any) -> tuple[dict[str, Any], str]:
