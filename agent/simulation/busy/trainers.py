@@ -1,11 +1,17 @@
 """When the simulated trainers train, and when they load, write or wait."""
 
 from dataclasses import dataclass
+from math import ceil
+from typing import Final
 
-from agent.logic.federation.state.events import Train
+from agent.logic.federation.state.events import Advanced, Train
 from agent.simulation.busy.setting import Setting
 from agent.simulation.job_early_attempts import EarlyAttempts
 from agent.simulation.job_site import FleetAccess, JobSite
+from agent.wire.training_work import count_samples
+
+REPORT_EVERY_S: Final = 30.0
+"""Real trainers report their progress more often, which changes no decision about a round of minutes."""
 
 
 @dataclass(slots=True)
@@ -49,4 +55,11 @@ class TimedTrainers(EarlyAttempts):
                 early.round, done_s = effect.round, min(early.ended_at - early.began_at, takes_s)
         began_at = now + setting.scaled_s(speeds.load_s)
         self.stretches.append(Stretch(site.index, site.boot_epoch, began_at, began_at + takes_s - done_s, effect.round))
+        self._report_progress(site, effect, takes_s - done_s)
         return done_s - setting.scaled_s(speeds.load_s + speeds.write_s + speeds.gate_s)
+
+    def _report_progress(self, site: JobSite, effect: Train, takes_s: float) -> None:
+        fleet, samples = self._fleet, count_samples(effect.spans)
+        for number in range(ceil(takes_s / REPORT_EVERY_S)):
+            after_s = number * REPORT_EVERY_S
+            fleet.later(site, fleet.network.now + after_s, Advanced(effect.round, after_s / takes_s, samples))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import ceil
-from typing import Final
+from typing import Final, cast
 
 from agent.foundation.ids import Digest
 from agent.logic.federation.state.events import BlobFailed, BlobStored
@@ -41,7 +41,7 @@ class _NetworkTimeline(Timeline):
         return self._network.now
 
     def at(self, when: float, action: Action) -> None:
-        self._network.call_at(when, action)
+        self._network.call_at(when, cast("Callable[[], None]", action))
 
 
 @dataclass(slots=True, eq=False)
@@ -91,7 +91,9 @@ class Transfers:
             fetch = _Fetch(site, site.boot_epoch, digest, ceil(size / pieces), set(range(pieces)), self._time.now)
             self._fetches[site.index, digest] = fetch
             round_trips = SMALL_ROUND_TRIPS if size < SMALL_BYTES else LARGE_ROUND_TRIPS
-            self._time.after((round_trips - 1) * self._round_trip_s, partial(self._look, fetch))  # the last is a request
+            self._time.after(
+                (round_trips - 1) * self._round_trip_s, partial(self._look, fetch)
+            )  # the last is a request
         for source in sources:
             if source.index not in fetch.sources:
                 connection = Connection(self._links[site.index], self._round_trip_s / 2)
@@ -119,9 +121,9 @@ class Transfers:
         is_waiting = any(source.asked for source in sources)
         fetch.has_begun = fetch.has_begun or is_waiting or any(self._fetch_at(source, fetch) for source in sources)
         is_refused = not fetch.has_begun and all(map(self._answers, sources))
-        if fetch.digest in fetch.site.blobs:  # it was computed meanwhile
-            self._end(fetch)
-        elif is_refused or (not is_waiting and self._time.now - fetch.progressed_at >= STALL_S):
+        has_stalled = not is_waiting and self._time.now - fetch.progressed_at >= STALL_S
+        was_computed = fetch.digest in fetch.site.blobs
+        if is_refused or has_stalled or was_computed:
             self._end(fetch)
         else:
             self._time.after(ASK_EVERY_S, partial(self._look, fetch))

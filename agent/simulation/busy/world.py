@@ -11,6 +11,7 @@ shards nor evaluate.
 from collections import Counter
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import pairwise
 from math import ceil, inf
 from random import Random
 from statistics import median
@@ -167,14 +168,14 @@ class BusyWorld(Fleet):
         up_s = sum(measured_s(life.began_at, life.ended_at) for life in self._lives.values())
         ready_s = sum(measured_s(at, self._lives[process].ended_at) for process, at in first_step_at.items())
         model_bytes = BYTES_PER_PARAMETER[32] * self._setting.parameters
-        sent = [(after - before).values() for (_, before), (_, after) in zip(commits, commits[1:], strict=False)]
+        sent = [list((after - before).values()) for (_, before), (_, after) in pairwise(commits)]
         return Measured(
             busy=busy_s / up_s,
             busy_once_caught_up=busy_s / ready_s,
             counted=counted_s / up_s,
             round_s=(ended_at - began_at) / len(sent),
             sent_most=sum(map(max, sent)) / len(sent) / model_bytes,
-            sent_median=sum(map(median, sent)) / len(sent) / model_bytes,
+            sent_median=sum(median(of_sites) for of_sites in sent) / len(sent) / model_bytes,
             lost=sum(began_at <= life.ended_at < ended_at for life in self._lives.values()),
             epochs=self.evidence.chosen[-1].value.epoch,
             violations=violations(self.evidence),
