@@ -116,9 +116,10 @@ MACHINES = {
     "drivers/blobs/file_writing.py": {
         "BlobFiles.read_manifest",
         "IncomingBlob._repair",
+        "IncomingBlob.adopt",
         "PartialFile.open",
         "_has_holes",
-        "file_chunks",
+        "file_bytes",
     },
     "drivers/blobs/layout_files.py": {"LayoutFiles.get", "LayoutFiles._build.opened"},
     "drivers/transfer/sending.py": {"_read_bits"},

@@ -62,7 +62,7 @@ class PrivacyFilter:
                 request = ReleaseUpdate(job, round_, is_noiseless)
                 await worker.ask(request, given, expect=Released, timeout_s=RELEASE_S_MAX)
             if job.is_quantized:  # not flushed: after a power cut, the parts that are lost read as zeros
-                await asyncio.to_thread(left.replace, folder / f"{REMAINDER}-{round_}")
+                left.replace(folder / f"{REMAINDER}-{round_}")
         return update
 
     def carry_rounding_error(self, job: Job, round_: int) -> None:

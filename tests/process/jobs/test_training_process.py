@@ -43,14 +43,14 @@ JOB = Job(
 )
 
 
-def bars(folder: Path, count: int, seed: int) -> Path:
-    """IDX files of 8 x 8 images whose bright row is their label."""
+def bars(folder: Path, count: int, seed: int, side: int = 8) -> Path:
+    """IDX files of square images whose bright row is their label."""
     folder.mkdir()
     random = np.random.default_rng(seed)
     labels = random.integers(0, 8, count).astype(np.uint8)
-    images = random.integers(0, 80, (count, 8, 8)).astype(np.uint8)
+    images = random.integers(0, 80, (count, side, side)).astype(np.uint8)
     images[np.arange(count), labels] = 255
-    (folder / "train-images-idx3-ubyte").write_bytes(struct.pack(">4I", 0x803, count, 8, 8) + images.tobytes())
+    (folder / "train-images-idx3-ubyte").write_bytes(struct.pack(">4I", 0x803, count, side, side) + images.tobytes())
     (folder / "train-labels-idx1-ubyte").write_bytes(struct.pack(">2I", 0x801, count) + labels.tobytes())
     return folder
 

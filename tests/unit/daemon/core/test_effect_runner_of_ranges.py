@@ -14,6 +14,7 @@ from agent.foundation.errors import StoreFault
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.state import events as job
 from agent.logic.site.site_events_and_effects import JobEventReceived
+from agent.logic.training.quantized_range_header import RangeHeader
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.mesh_calls import Summand
 from tests.unit.daemon.sites_for_outside import JOB
@@ -84,3 +85,19 @@ async def test_a_mean_that_is_stored_leaves_no_file_behind(rig: Rig, tmp_path: P
     assert isinstance(done, job.WorkDone)
     assert rig.blobs.path(done.digest).read_bytes() == b"mean"
     assert not (tmp_path / "mean-1-7.range").exists()
+
+
+async def test_a_quantized_update_is_stored_as_the_parts_that_the_gate_has_written(rig: Rig, tmp_path: Path) -> None:
+    sizes = (0, CHUNK_BYTES + 4, 12)
+    parts = [RangeHeader(4, 1, bytes(8), at, at + 1, size).packed() + bytes(size) for at, size in enumerate(sizes)]
+    (tmp_path / "update").write_bytes(b"".join(parts))
+
+    async def train(*_: object, **__: object) -> TrainingResult:
+        return TrainingResult(tmp_path / "update", 5, ())
+
+    rig.trainers.train = train  # type: ignore[method-assign,assignment]
+    rig.effect_runner.perform(job.Train(replace(CUT, dataset="d", update_bits=4), 1, await base_of(rig)))
+    await rig.settled()
+    (trained,) = [event.event for event in rig.events if isinstance(event, JobEventReceived)]
+    assert isinstance(trained, job.Trained)
+    assert [rig.blobs.path(part).read_bytes() for part in trained.parts] == parts

@@ -1,5 +1,6 @@
 import asyncio
 import hashlib
+import mmap
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -282,3 +283,47 @@ async def test_leftovers_of_a_killed_put_are_swept(tmp_path: Path) -> None:
     assert await store.sweep() == 1
     assert await store.sweep() == 0
     assert store.list() == [digest]
+
+
+async def test_any_bytes_of_a_file_are_stored_as_a_part(tmp_path: Path) -> None:
+    store, path = BlobStore(tmp_path / "blobs"), put_file(tmp_path / "f", DATA)
+    for start, stop in ((0, 40), (7, CHUNK_BYTES + 7), (41, len(DATA) - 1)):
+        assert store.path(await store.put_part(path, range(start, stop))).read_bytes() == DATA[start:stop]
+
+
+async def test_a_moved_file_becomes_the_blob_that_a_copy_would_be(tmp_path: Path) -> None:
+    store, path = BlobStore(tmp_path / "blobs"), put_file(tmp_path / "f", DATA)
+    inode = path.stat().st_ino
+    digest = await store.move_file(path)
+    await store.check(digest)
+    assert await store.move_file(put_file(path, DATA)) == await store.put_bytes(DATA) == digest
+    assert store.path(digest).stat().st_ino == inode
+    assert files(tmp_path) == [f"blobs/{folder}/{digest.hex()}" for folder in ("data", "manifests")]
+
+
+async def test_a_file_that_could_still_be_changed_is_copied_instead_of_moved(tmp_path: Path) -> None:
+    store, path = BlobStore(tmp_path / "blobs"), put_file(tmp_path / "f", DATA)
+    with path.open("r+b") as stream:
+        mapping = mmap.mmap(stream.fileno(), 0)
+    with mapping:
+        digest = await store.move_file(path)
+        mapping[0] ^= 1
+    assert not path.exists()
+    await store.check(digest)
+
+    (tmp_path / "other name").hardlink_to(put_file(path, DATA[1:]))
+    digest = await store.move_file(path)
+    flip(tmp_path / "other name", 0)
+    await store.check(digest)
+
+    path.symlink_to(tmp_path / "other name")
+    with pytest.raises(Refused):
+        await store.move_file(path)
+
+
+async def test_a_moved_file_counts_against_the_quota(tmp_path: Path) -> None:
+    store = BlobStore(tmp_path / "blobs", bytes_max=len(DATA) + 1000)
+    await store.move_file(put_file(tmp_path / "f", DATA))
+    with pytest.raises(StoreFault):
+        await store.move_file(put_file(tmp_path / "f", DATA[1:]))
+    assert len(store.list()) == 1
