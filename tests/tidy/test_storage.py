@@ -26,6 +26,7 @@ OTHER_RENAMES = {
     "cli/models/hugging_face/resumable_download.py": 1,
     "daemon/storage/database_copy.py": 1,
     "drivers/training/aggregation_process.py": 2,
+    "drivers/training/processes.py": 2,
     "drivers/training/shard_folders.py": 2,
     "features/launcher/drivers/launched_round.py": 1,
     "features/language/workers/convert/model_builder.py": 1,

@@ -19,8 +19,15 @@ from agent.foundation.errors import AtollError
 from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.error_summary import summary_of
 from agent.logic.training.parameter_header import HEADER_BYTES_MAX
-from agent.logic.training.trainer_messages import AttemptFailed, DropRequest, LocalData, Paused, TrainProgress
-from agent.wire.catalog_documents import NO_PRIVACY, Job
+from agent.logic.training.trainer_messages import (
+    AttemptFailed,
+    DropRequest,
+    LocalData,
+    OutOfMemory,
+    Paused,
+    TrainProgress,
+)
+from agent.wire.catalog_documents import Job
 from agent.wire.data_report import DataReport
 from agent.wire.training_work import Span, Work
 
@@ -61,7 +68,7 @@ NO_LISTENER = Listener(lambda _: None, lambda _: None)
 def allows_early_attempts(job: Job) -> bool:
     """A submission refuses ``overlap`` with these keys. A site does not rely on that, because steps would go unpaid."""
     has_other_rounds = job.evaluate_only or job.optional_recipe or job.correction != "none" or job.proximal
-    return bool(job.overlap) and job.privacy == NO_PRIVACY and not has_other_rounds
+    return bool(job.overlap) and not (job.privacy.epsilon or job.privacy.secure_sum or has_other_rounds)
 
 
 class EarlyAttempt:
@@ -76,6 +83,7 @@ class EarlyAttempt:
         self._task: asyncio.Task[None] | None = None
         self._is_called, self._has_stopped = asyncio.Event(), asyncio.Event()
         self._is_training = self._is_paused = False
+        self.lacked_memory = False
         self.paused_at = self.used_s = 0.0
         """When it has paused, and for how long it had run by then."""
 
@@ -129,7 +137,11 @@ class EarlyAttempt:
                     self._has_stopped.set()
                     await asyncio.Future()  # the shards stay until this task is cancelled
         except (AtollError, OSError) as error:  # the ordinary attempt reports it, if it meets it too
-            _log.info("job %s: round %d has not begun early: %s", self.key.job.id, self.key.round, summary_of(error))
+            self.lacked_memory = isinstance(error, OutOfMemory)
+            level = logging.WARNING if self.lacked_memory else logging.INFO
+            _log.log(
+                level, "job %s: round %d has not begun early: %s", self.key.job.id, self.key.round, summary_of(error)
+            )
 
     async def _train(self, ask: Ask) -> Paused:
         """All processes see at once that a pipe is closed, and no message is left over if they have paused already."""

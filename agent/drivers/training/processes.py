@@ -16,7 +16,7 @@ import shutil
 import stat
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -27,7 +27,6 @@ from agent.drivers.processes.job_logs import JobLogs, append
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.training.aggregation_process import AggregationProcess
-from agent.drivers.training.attempt_clock import AttemptClock
 from agent.drivers.training.code_resource_monitor import FIRST_CPU_S, CodeLimits, share_done
 from agent.drivers.training.early_attempts import (
     NO_LISTENER,
@@ -51,6 +50,7 @@ from agent.drivers.training.model_limits import (
 )
 from agent.drivers.training.privacy_filter_process import PrivacyFilter
 from agent.drivers.training.private_round import READER, WEIGHT, PrivateRound
+from agent.drivers.training.round_requests import ask_to_merge, ask_to_train, time_for_round
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.shard_folders import ShardFolders
 from agent.drivers.training.trainer_client import (
@@ -58,12 +58,12 @@ from agent.drivers.training.trainer_client import (
     JobFiles,
     JobTrainer,
     OwnCode,
-    ReplyT,
     do_nothing,
     no_alarms,
     read_code,
 )
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
+from agent.drivers.training.trainer_slot import TrainerSlot
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.errors import Busy, Malformed
 from agent.foundation.frozen_struct import Struct
@@ -93,7 +93,6 @@ from agent.logic.training.round_assignment import (
 from agent.logic.training.safetensors_header import HEAD_BYTES_MAX, TensorFile, check_start
 from agent.logic.training.shard_selection import shards_of
 from agent.logic.training.trainer_messages import (
-    SILENCE_S_MIN,
     AttemptFailed,
     CheckReply,
     CheckRequest,
@@ -109,7 +108,6 @@ from agent.logic.training.trainer_messages import (
     LoadCheckRequest,
     LoadReply,
     LocalData,
-    MergeRequest,
     OutOfMemory,
     Paused,
     Plan,
@@ -118,7 +116,6 @@ from agent.logic.training.trainer_messages import (
     RowDryRunReply,
     RowDryRunRequest,
     ServeRequest,
-    TrainingTooLong,
     TrainProgress,
     TrainReply,
     TrainRequest,
@@ -187,36 +184,6 @@ class TrainerProcess(Struct):
     start_s: float
 
 
-@dataclass(slots=True)
-class _Slot:
-    """A job's trainer. ``lock`` is held while it starts or works."""
-
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    trainer: JobTrainer | None = None
-    used: int = 0
-    memory_bytes: int | None = None
-    """The limit with which the trainer was started."""
-    early: EarlyAttempt | None = None
-    clock: AttemptClock = field(default_factory=AttemptClock)
-    gate_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """With ``overlap``, it is held instead of ``lock`` while an update is checked and passes the gate."""
-
-    async def end_early(self) -> None:
-        """Drop the early attempt, if there is one that was not taken over. Requires ``lock``."""
-        if self.early is not None:
-            try:
-                await self.early.end()
-            finally:
-                self.early = None
-
-    async def end(self) -> None:
-        """End the trainer, whatever it does."""
-        if self.early is not None:
-            await self.early.kill()
-        if self.trainer is not None:
-            await self.trainer.end()
-
-
 class Trainers:
     """Starts trainers on demand and keeps them warm until their job is released."""
 
@@ -263,7 +230,7 @@ class Trainers:
             gpu=gpu,
             device=device,
         )
-        self._slots: dict[str, _Slot] = {}
+        self._slots: dict[str, TrainerSlot] = {}
         self.aggregation = AggregationProcess(self._start_aggregation, self.make_folder)
         self.gate = PrivacyFilter(self._start_gate, self.locate_folder)
         self.shard_folders = ShardFolders(self.locate_folder)
@@ -368,7 +335,7 @@ class Trainers:
                     return await self._train_isolated(job, trainer, request, base, report)
                 if slot.early is not None and slot.early.trainer is trainer:
                     slot.clock.trained_until(slot.early.paused_at)
-                    reply = await _merge(job, slot.early, request, base, report)
+                    reply = await ask_to_merge(job, slot.early, request, base, report)
                 else:
                     request = await self._with_room(job, trainer, request, values)
                     await self._require_independent_rows(job, trainer)
@@ -379,7 +346,7 @@ class Trainers:
                     return replace(result, update=await self._release(key, trainer, result.update, base))
                 written = result.update.replace(self.locate_folder(job.id) / f"written-{round}")
                 use = await self._report(job, trainer)
-        if then is not None and self._slots.get(job.id) is slot:
+        if then is not None and slot.can_begin_early and self._slots.get(job.id) is slot:
             early = EarlyAttempt(replace(key, round=round + 1, spans=then.spans), trainer, use, reply.work)
             self._begin_early(slot, early, early_request(request, reply.work, then.spans, then.quota))
         async with slot.gate_lock:
@@ -410,12 +377,12 @@ class Trainers:
             await asyncio.to_thread(self._check_room, job, trainer, values)
         return replace(request, room_bytes=await asyncio.to_thread(trainer.room_bytes))
 
-    def _begin_early(self, slot: _Slot, early: EarlyAttempt, request: TrainRequest) -> None:
+    def _begin_early(self, slot: TrainerSlot, early: EarlyAttempt, request: TrainRequest) -> None:
         """Call this without an ``await`` after the slot's lock was released, so that its next holder finds it."""
         job, data, shards = early.key.job, early.key.data, shards_of(request.spans)
 
         async def ask(call: int, advanced: Advanced) -> Paused:
-            return await _ask_to_train(job, early.trainer, request, [call], Paused, advanced)
+            return await ask_to_train(job, early.trainer, request, [call], Paused, advanced)
 
         slot.early = early
         early.begin(
@@ -471,11 +438,11 @@ class Trainers:
         if self._launcher is not None and trainer.code is not None and not job.privacy.epsilon:
             launching = self._launcher.launch(job.id, trainer, request, parameters, advanced)
             # In this order, so that the time in the engine's queue does not count as training.
-            async with launching as launched, _time_for_round(job):
+            async with launching as launched, time_for_round(job):
                 return await launched.train(request)
         with contextlib.ExitStack() as files:
             given = [files.enter_context(opened(path)) for path in parameters if path]
-            return await _ask_to_train(job, trainer, request, given, TrainReply, advanced)
+            return await ask_to_train(job, trainer, request, given, TrainReply, advanced)
 
     async def _train_isolated(
         self,
@@ -497,7 +464,7 @@ class Trainers:
         )
         isolated.check_range()
         await self.end_row_trials(lambda tried: tried.code == job.code)  # it could signal other rows to a shard
-        async with _time_for_round(job):
+        async with time_for_round(job):
             parts = await isolated.train(request, base, advanced)
         update = await self.gate.release(job, request.round, parts, base, is_noiseless=request.is_noiseless)
         await _keep_rows(reader)
@@ -831,7 +798,7 @@ class Trainers:
         """
         from agent.drivers.training.work_folder_erasure import erase_work  # noqa: PLC0415 - loaded on first use
 
-        slot, launcher = self._slots.get(job_id, _Slot()), self._launcher
+        slot, launcher = self._slots.get(job_id, TrainerSlot()), self._launcher
         self._erasing.append(job_id)
         try:
             await self.end_row_trials(lambda tried: tried.id == job_id)
@@ -860,6 +827,8 @@ class Trainers:
         self._is_closed = True
         self.shard_folders.close()
         self._freed.set()
+        for early in [slot.early for slot in self._slots.values() if slot.early]:
+            await early.kill()  # first, or it would take the end of its trainer for a lack of memory
         await self._fork_server.close()
         slots, workers = [*self._slots.values()], [*self._single_use]
         self._slots.clear()
@@ -925,15 +894,15 @@ class Trainers:
                 raise self.memory.with_remedy(error) from None
             self.memory.succeeded(job.id)
 
-    def _slot(self, job: Job) -> _Slot:
+    def _slot(self, job: Job) -> TrainerSlot:
         self._check_open()
         self.memory.check(job.id)
         self.make_folder(job.id)
-        return self._slots.setdefault(job.id, _Slot())
+        return self._slots.setdefault(job.id, TrainerSlot())
 
     @contextlib.asynccontextmanager
     async def _ready_for(
-        self, slot: _Slot, job: Job, data: LocalData, key: RoundKey | None, listener: Listener
+        self, slot: TrainerSlot, job: Job, data: LocalData, key: RoundKey | None, listener: Listener
     ) -> AsyncIterator[LocalData]:
         """Stop the slot's early attempt, and yield the data as ``ShardFolders.filled`` does."""
         try:
@@ -949,7 +918,7 @@ class Trainers:
         finally:
             await slot.end_early()
 
-    async def _trainer(self, slot: _Slot, job: Job, data: LocalData, code: OwnCode | None) -> JobTrainer:
+    async def _trainer(self, slot: TrainerSlot, job: Job, data: LocalData, code: OwnCode | None) -> JobTrainer:
         """Return the slot's trainer, or start one if there is none that fits. Requires the slot's lock."""
         if slot.trainer is not None:
             if slot.trainer.fits(job, data, code) and slot.memory_bytes == self._memory_bytes:
@@ -966,7 +935,7 @@ class Trainers:
         return trainer
 
     @contextlib.asynccontextmanager
-    async def _locked(self, slot: _Slot) -> AsyncIterator[None]:
+    async def _locked(self, slot: TrainerSlot) -> AsyncIterator[None]:
         try:
             async with slot.lock:
                 yield
@@ -1204,47 +1173,6 @@ def _count_values(parameters: Path) -> int:
         return sum(tensor.end - tensor.start for tensor in read_header(parameters).tensors.values()) // VALUE_BYTES
     except (OSError, Malformed):
         return 0
-
-
-async def _merge(job: Job, early: EarlyAttempt, request: TrainRequest, base: Path, advanced: Advanced) -> TrainReply:
-    """Let a paused early attempt go on as the attempt of this request."""
-    with opened(base) as descriptor:
-        early.hand_over()
-        merge = MergeRequest(request.file, request.evaluates)
-        return await _ask_to_train(job, early.trainer, merge, [descriptor], TrainReply, advanced, early.used_s)
-
-
-async def _ask_to_train(
-    job: Job,
-    trainer: JobTrainer,
-    request: TrainRequest | MergeRequest,
-    descriptors: Sequence[int],
-    expect: type[ReplyT],
-    advanced: Advanced,
-    used_s: float = 0.0,
-) -> ReplyT:
-    async with _time_for_round(job, used_s):
-        timeout_s = max(job.round_timeout_s, SILENCE_S_MIN)
-        return await trainer.ask(request, descriptors, expect=expect, timeout_s=timeout_s, advanced=advanced)
-
-
-@contextlib.asynccontextmanager
-async def _time_for_round(job: Job, used_s: float = 0.0) -> AsyncIterator[None]:
-    """End training that takes longer than the job's ``round_s_max``, of which it has used some already."""
-    limit = asyncio.timeout(job.round_s_max - used_s if job.round_s_max else None)
-    try:
-        async with limit:
-            yield
-    except TimeoutError:
-        if not limit.expired():
-            raise
-        what = f"training for a round takes longer than {job.round_s_max:g} s"
-        raise TrainingTooLong(
-            what,
-            why=f"the job's round_timeout_s is {job.round_timeout_s:g}",
-            mend="submit it again with a longer one, or without",
-            summary=what,
-        ) from None
 
 
 async def _keep_rows(trainer: JobTrainer) -> None:

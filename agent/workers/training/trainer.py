@@ -769,6 +769,8 @@ class Trainer:
         work = outcome.work
         if work is None and self._samples_of_files:  # the number of files would be a wrong weight
             work = Work(min(self._samples_of_files, AMOUNT_MAX), "samples", 0, train_s)
+        if work is None and self._tables and (job.overlap or job.has_small_results):  # to tell where the time goes
+            work = Work(self._tables[0].count, "samples", 0, train_s)
         return None if work is None else replace(work, spent=stopwatch.read())
 
     def _train_model(

@@ -222,6 +222,11 @@ async def test_the_early_steps_are_added_to_the_result_as_in_a_plain_loop(site, 
         assert dict(result.metrics)["loss"] == pytest.approx(loss, rel=1e-5)
         assert (result.work.steps, result.work.amount) == (STEPS, pytest.approx(4 * STEPS, abs=3))
         site.commit(result)
+    pids = site.pids
+    await site.until_paused()
+    evaluated = await site.trainers.evaluate(site.job, site.data, site.base, site.code)
+    assert dict(evaluated.metrics)["loss"] == pytest.approx(plain.train_with_overlap(site.mean, 0)[1], rel=1e-5)
+    assert site.pids == pids, "all processes have dropped the fourth round"
 
 
 async def test_a_trainer_waits_at_its_share_suspended_and_outside_every_limit(site, trainers):
@@ -282,6 +287,24 @@ async def test_the_ordinary_attempt_replaces_an_early_one_that_has_failed(site, 
     assert (await site.train(2, site.base)).work.steps == STEPS
 
 
+async def test_a_site_without_memory_for_an_early_attempt_makes_no_more(site):
+    once = 'if run.round == 2 and not (mark := Path.home() / "failed").exists(): mark.touch(); raise MemoryError'
+    await site.start(TELLING.replace("MORE", once))
+    await site.until_paused()
+    await site.train(2, site.base, NextRound())
+    assert site.trainers._slots[site.id].early is None
+
+
+async def test_an_early_attempt_gives_way_to_another_job(site, trainers, monkeypatch):
+    monkeypatch.setattr("agent.drivers.training.processes.TRAINERS_MAX", 1)
+    await site.start(TELLING.replace("MORE", ""))
+    other = replace(site.job, id=JobId("other-00000001"))
+    await trainers.warm(other, site.data, site.code)
+    assert not site.pids
+    await trainers.release(other.id)
+    assert (await site.train(2, site.base)).work.steps == STEPS
+
+
 async def test_code_that_catches_the_error_of_a_merge_gives_no_update(site):
     source = (
         "def train(model, data, run):\n    try:\n        [*run.batches(data)]\n    except Exception:\n        pass\n"
@@ -333,6 +356,7 @@ async def test_code_without_run_gets_the_result_after_an_optimizers_step_or_at_i
         result = await site.train(round_, site.base, NextRound())
         np.testing.assert_allclose(values_of(result)["blocks.0.bias"], site.mean["blocks.0.bias"] - 4, atol=1e-5)
         site.commit(result)
+    assert (result.work.amount, result.work.steps, result.work.spent.evaluating_s > 0) == (result.samples, 0, True)
     assert site.log.count(NO_STEPS) == (0 if has_optimizer else 1)
 
 

@@ -46,9 +46,12 @@ def evaluate(net, data):
 
 def train(net, data, run, step_s):
     counts = torch.zeros({TRAINED + HELD})
+    before = net.counts.detach().clone()
     for numbers in run.batches(data):
         counts += torch.bincount(numbers, minlength=len(counts))
         time.sleep(step_s)
+    if not torch.equal(net.counts, before):
+        print("this site has got the last result after the round's start")
     if run.processes > 1:
         torch.distributed.all_reduce(counts)
     net.counts.data[run.round - 1] = counts
@@ -121,6 +124,13 @@ def test_each_sample_counts_once_in_an_epoch_and_a_site_fetches_only_its_own_sha
         fetched = {place for place in index.places("train") if index.shards[place].digest.hex() in stored}
         assert own <= fetched < {*index.places("train")}
         assert len(fetched - own) <= 4  # at the end of an epoch, sites share out what they had fetched ahead
+
+
+def test_the_count_holds_when_sites_begin_their_rounds_early(sites) -> None:
+    job = submit(sites[0], "round_steps = 20\nsites_min = 3\noverlap = 0.5\narguments = { step_s = 0.02 }")
+    check_counts(sites, job)
+    logs = [site.get(f"/1/jobs/{job}/log")["log"] for site in sites[1:]]
+    assert ["has got the last result after" in log for log in logs] == [True, True, False], "a launcher waits"
 
 
 @pytest.mark.prove

@@ -15,7 +15,6 @@ import pytest_asyncio
 from preloaded import preloaded
 
 from agent.drivers.system.clock import monotonic_s
-from agent.drivers.training import processes as trainers_module
 from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.processes import TrainerProcess, Trainers
 from agent.foundation.ids import JobId
@@ -173,7 +172,7 @@ async def test_what_cannot_be_done_is_told_and_the_trainer_stays_warm(
     assert trainer_of(trainers) == trainer
 
     # One that gets on is waited for, whatever the round's time; one that falls silent is ended.
-    monkeypatch.setattr(trainers_module, "SILENCE_S_MIN", 3.0)
+    monkeypatch.setattr("agent.drivers.training.round_requests.SILENCE_S_MIN", 3.0)
     endless = replace(JOB, epochs=1000, batch=1, round_timeout_s=1.0)
     begun = monotonic_s()
 
