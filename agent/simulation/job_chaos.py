@@ -99,9 +99,31 @@ def shared_scenario_of(seed: int) -> JobScenario:
     return replace(scenario, shared=data, rounds=rounds)
 
 
-def live(seed: int, *, is_shared: bool = False) -> JobSeedResult:
+def with_small_exchange(seed: int, scenario: JobScenario) -> JobScenario:
+    """Add ``result_bits``, ``overlap`` or both to the scenario of ``seed``, and remove what does not go with them."""
+    rng = Random(f"small exchange {seed}")  # noqa: S311 - reproducible on purpose
+    has_small_results = rng.random() < 0.85  # noqa: PLR2004 - a share
+    is_long = rng.random() < 0.3 and scenario.rounds < ROUNDS_MAX  # noqa: PLR2004 - a share
+    return replace(
+        scenario,
+        update_bits=rng.choice((32, 4)),
+        result_bits=4 if has_small_results else 32,
+        overlap=rng.choice((0.0, 0.2)) if has_small_results else 0.2,
+        ranges=rng.choice((1, 3, 16)),
+        outer=rng.choice(("none", "momentum")),
+        rounds=rng.randint(10, 22) if is_long else scenario.rounds,  # so that sites need snapshots
+        seconds=scenario.seconds * (3 if is_long else 1),
+        patience_s=1500.0,
+        sites_per_round=0,
+        correction="none",
+    )
+
+
+def live(seed: int, *, is_shared: bool = False, is_small: bool = False) -> JobSeedResult:
     """Run one seed to its end and check it."""
     scenario = shared_scenario_of(seed) if is_shared else scenario_of(seed)
+    if is_small:
+        scenario = with_small_exchange(seed, scenario)
     report = simulate(seed, scenario)
     rosters = [choice.value.roster for choice in report.evidence.chosen]
     counted = max((len(rows) for rows in report.evidence.histories.values()), default=0)
@@ -143,13 +165,14 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument("--seed", type=int, default=1, help="first seed")
     parser.add_argument("--runs", type=int, default=10, help="how many seeds, from the first on")
     parser.add_argument("--shared", action="store_true", help="let the jobs train on a shared dataset")
+    parser.add_argument("--small", action="store_true", help="let the jobs use result_bits, overlap or both")
 
 
 def run(args: Namespace) -> int:
     """``python -m agent.simulation chaos``: 0 if every seed's job kept every rule and ended."""
     endings = []
     for seed in range(args.seed, args.seed + args.runs):
-        ending = live(seed, is_shared=args.shared)
+        ending = live(seed, is_shared=args.shared, is_small=args.small)
         endings.append(ending)
         sys.stdout.write(
             f"seed {seed}: {'WRONG' if ending.broken else 'ok'} rounds={ending.rounds} "

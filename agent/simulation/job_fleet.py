@@ -23,6 +23,7 @@ from agent.logic.election.committee_reconfiguration import CommitteeRoster
 from agent.logic.election.committee_selection import CommitteeCandidate, choose_committee
 from agent.logic.federation.job_state_machine import Restored
 from agent.logic.federation.rounds.participant import WORK_KEY, Update, UpdateWork
+from agent.logic.federation.rounds.small_results import RESULTS_KEPT
 from agent.logic.federation.standby import RECOVERY_KEY, RecoveryState
 from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.events import JobEffect, JobEvent
@@ -352,7 +353,9 @@ class Fleet:
         owed = 2 if isinstance(event, job_events.Called) else 0
         grown = max(0, len(effects) - owed)
         site.at_once = (now, grown + (number if at == now else 0))
-        if site.at_once[1] > EFFECTS_AT_ONCE_MAX + 8 * len(self.sites):
+        # The end of a round or a job frees every part of each update, and every range of each result that is kept.
+        freed = 2 * (self.job.ranges - 1) * (len(self.sites) + RESULTS_KEPT * self.job.has_small_results)
+        if site.at_once[1] > EFFECTS_AT_ONCE_MAX + 8 * len(self.sites) + freed:
             self.evidence.loops.append(f"site {site.index} has no end of effects at one instant")
             raise TightLoop
         self._take(site, effects)
