@@ -191,7 +191,7 @@ class BlobPins:
             self._promised.pop(digest, None)
             if self._context.is_held(digest):
                 self._outbox.emit(ForgetBlob(digest))
-            if at < self._step - STEPS_REMEMBERED:
+            if at < self._step - STEPS_REMEMBERED and digest not in value.named:  # the best round's go later
                 del self._parameters[digest]
 
     def settled(self, history: Collection[Digest]) -> None:
