@@ -65,6 +65,8 @@ class SampleLeasing:
         self._awaited: set[SiteId] = set()
         """Sites of the last committed round, which may have leases from the aggregator before this one."""
         self._reported: dict[SiteId, tuple[Lease, ...]] = {}
+        self._heard: set[SiteId] = set()
+        """Sites that have said which leases they use."""
         self._known: set[SiteId] = set()
         """Sites that have agreed to train. They get their next leases with the invitations."""
         self._missed: set[SiteId] = set()
@@ -74,6 +76,7 @@ class SampleLeasing:
         self._ahead: dict[SiteId, tuple[int, ...]] = {}
         self._untold: dict[SiteId, None] = {}
         self._evaluators: set[SiteId] = set()
+        """Until they are chosen, every site evaluates."""
         self._began_at = NEVER
         self._passes_planned = 0.0
         self._outbox.emit(ReadShardSizes(self._job))
@@ -143,6 +146,7 @@ class SampleLeasing:
     # --- during a round --------------------------------------------------------------------------
     def reported(self, site: SiteId, leases: tuple[Lease, ...]) -> None:
         """Note the leases that a site uses, which may be those of an earlier aggregator."""
+        self._heard.add(site)
         if leases:
             self._reported[site] = leases
 
@@ -213,12 +217,15 @@ class SampleLeasing:
         self._began_at = min(self._began_at, now)
         if not self._evaluators:
             turns = range(EVALUATORS * self._round, EVALUATORS * (self._round + 1))
-            self._evaluators = {sites[turn % len(sites)] for turn in turns}
+            punctual = [site for site in sites if site not in self._missed] or sites
+            self._evaluators = {punctual[turn % len(punctual)] for turn in turns}
         is_last = self._round >= length_of(self._job, self._value).rounds
         # Sites that the round still waits for must find samples left.
         if is_last or len(known) < self._job.sites_min or not dataset.sizes.are_known:
             return
-        if (needy := [site for site in sites if not ledger.has_lease(site, self._round + 1)]) and ledger.available:
+        # A site that has only offered its update may have begun the next round with a lease of the last aggregator.
+        needy = [site for site in sites if site in self._heard and not ledger.has_lease(site, self._round + 1)]
+        if needy and ledger.available:
             self._lease_to(dataset, needy, self._round + 1)
 
     def _take_back(self, ledger: SampleLedger) -> None:
@@ -267,7 +274,7 @@ class SampleLeasing:
             return None
         late_s = max(0.0, now - self._began_at)
         ahead, void = self._ahead.get(site, ()), self._void.get(site, b"")
-        evaluates = not self._job.overlap or site in self._evaluators
+        evaluates = not self._evaluators or site in self._evaluators
         return Lease(self._round, spans, ahead, late_s, void, self._passes_planned, following, evaluates)
 
     def tell(self, now: float, notify: Callable[[SiteId], None]) -> None:
