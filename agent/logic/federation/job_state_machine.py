@@ -383,7 +383,7 @@ class JobMachine:
                 elif not self.is_over:
                     self.committee_change.recover(survivors, members, self.value, now)
             case ParametersWanted(digest, holders):
-                self._outbox.emit(FetchBlob(digest, holders))
+                self._fetch_for_region(digest, holders)
             case FromWhole() | FromRegion() | LookAgain():
                 self._on_news(event, now)
             case Observed():
@@ -568,6 +568,7 @@ class JobMachine:
             self.register.wake_at(),
             self.participant.wake_at(),
             self.history.wake_at(),
+            self._results.wake_at(),
             self._watchers.wake_at(),
             self.committee_change.wake_at(),
             self.succession.wake_at(),
@@ -587,6 +588,7 @@ class JobMachine:
             return
         self.register.woke(now)
         self.participant.woke(now)
+        self._results.woke(now)
         for copy in self._submitted:
             copy.woke(now)
         if self.aggregation is not None:
@@ -919,6 +921,11 @@ class JobMachine:
             if was_passive and not self.is_passive:
                 self._refresh(now)
 
+    def _fetch_for_region(self, parameters: Digest, holders: tuple[SiteId, ...]) -> None:
+        if self.value is not None and not self.is_over:  # a new delegate lacks the records with the small results
+            self._follow_history(self.value)
+        self._outbox.emit(FetchBlob(parameters, holders))
+
     def _prune(self) -> None:
         names, value = self.history.names, self.value
         if value is not None and len(names) >= value.round and not self.is_over:
@@ -1053,7 +1060,7 @@ class JobMachine:
             self._consider_claim(now)
 
     # --- calls from other sites ------------------------------------------------------------------
-    def _called(self, event: Called, now: float) -> None:  # noqa: C901, PLR0912 - one case a call
+    def _called(self, event: Called, now: float) -> None:  # noqa: C901, PLR0912, PLR0915 - one case a call
         call, sender, message = event.call, event.sender, event.message
         reply: mesh_calls.Reply | None = None  # None: the part that takes the call answers it
         match message:
@@ -1087,6 +1094,9 @@ class JobMachine:
                 reply = mesh_calls.Declined(NOT_THE_AGGREGATOR)
             case mesh_calls.Keep() if self.is_over:  # its aggregator has not heard of the end
                 reply = mesh_calls.Declined(ENDED_HERE)
+            case mesh_calls.Keep() if message.result and self._results.must_read_first(sender, message.result):
+                self._refresh(now)
+                reply = mesh_calls.Declined("this site has to read the job's state first")
             case mesh_calls.Keep():
                 if message.result is not None:
                     self._results.proposed(sender, message.result)

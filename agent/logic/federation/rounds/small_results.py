@@ -6,14 +6,17 @@ quantized mean change and applies it to the blobs of the round before. The new b
 fetched, and only if every bit is right do they have the digests that were asked for.
 
 A site that was away applies several results in a row. One that has no blobs to start from fetches a *snapshot*: those
-of every eighth round, which the committee keeps for longer. Whatever fails, the blobs are fetched in full.
+of every eighth round, which the committee keeps for longer. If that keeps failing, the blobs are fetched in full.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, SiteId
+from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state.effect_queue import JobContext, JobEnv
 from agent.logic.federation.state.events import ApplyResult, FetchBlob, ForgetBlob, JobEffect, Label, WorkDone
 from agent.logic.federation.state.history import RoundHistory
@@ -28,9 +31,13 @@ RECENT_ROUNDS: Final = 2
 """Rounds whose results every site keeps, as it does their parameters."""
 FETCHES_MAX: Final = 8
 """Fetches at a time: enough to keep a link busy, few enough not to overload it."""
+TRIES_MAX: Final = 3
+"""Fetches of a range or of a round's record before the site does without it. The first often fails: a site that has
+just started knows no sources yet."""
+RETRY: Final = Backoff(first_s=2.0)
 DIFFERS: Final = (
     "this site has computed other parameters for round {} than the aggregator, and fetches them in full;"
-    " if that recurs, check this machine's memory and processor"
+    " if that recurs, check this machine's memory and processor, or the aggregator's if all sites say so"
 )
 
 Chain = tuple[RoundResult, ...]
@@ -62,8 +69,11 @@ class SmallResults:
         self._fetching: dict[Digest, bool] = {}
         """For each running fetch, whether it has all sources or only the site that has made the range."""
         self._not_at_owner: set[Digest] = set()
-        self._unavailable: set[Digest] = set()
+        self._failures: Counter[Digest] = Counter()
+        """Failed fetches from all sources."""
+        self._retry_at: dict[Digest, float] = {}
         self._failed_rounds: set[int] = set()
+        self._keeps_put_off = 0
         self._applying: tuple[int, RoundResult] | None = None
         """The running ``ApplyResult``, with its token."""
         self._computed: RoundResult | None = None
@@ -81,7 +91,7 @@ class SmallResults:
 
     def moved(self, value: JobValue) -> None:
         """The register holds ``value``."""
-        self._value, self._has_changed = value, True
+        self._value, self._has_changed, self._keeps_put_off = value, True, 0
         if (proposed := self._proposed) is not None and proposed.parameters == value.parameters:
             self._committed.setdefault(proposed.round, proposed)
         self._committed = {
@@ -104,10 +114,20 @@ class SmallResults:
             self._proposed, self._has_changed = result, True
             self._forget_failures()
 
+    def must_read_first(self, sender: SiteId, result: RoundResult) -> bool:
+        """Whether to put off a ``Keep``, because this site can apply its result only after a read of the register.
+
+        That is so only a few times in a row: a member that cannot read must still keep what it is asked to.
+        """
+        value = self._value
+        is_behind = value is not None and (sender != value.aggregator or result.round > value.round + 1)
+        self._keeps_put_off += is_behind
+        return is_behind and self._keeps_put_off <= TRIES_MAX and self._context.can_aggregate()
+
     def end(self) -> None:
         """The job is over: keep nothing."""
         self._is_over = self._has_changed = True
-        self._committed, self._wanted = {}, {}
+        self._committed, self._wanted, self._retry_at = {}, {}, {}
         self._proposed = self._applying = self._computed = None
 
     def takes_over(self, effect: JobEffect) -> bool:
@@ -133,11 +153,26 @@ class SmallResults:
         if self._wanted.pop(digest, None) is not None:
             self._has_changed = True
 
-    def blob_missing(self, digest: Digest, _now: float) -> None:
-        """Try all sites for a range that its owner cannot deliver; then do without it."""
-        if (had_all_sources := self._fetching.pop(digest, None)) is not None:
-            (self._unavailable if had_all_sources else self._not_at_owner).add(digest)
+    def blob_missing(self, digest: Digest, now: float) -> None:
+        """Try all sites for a range that its owner cannot deliver, a few times; then do without it."""
+        if (had_all_sources := self._fetching.pop(digest, None)) is None:
+            return
+        self._has_changed = True
+        if had_all_sources:
+            self._retry_at[digest] = now + RETRY.pause_s(min(self._failures[digest], TRIES_MAX))
+            self._failures[digest] += 1
+        else:
+            self._not_at_owner.add(digest)
+
+    def woke(self, now: float) -> None:
+        """Let the fetches whose pause is over begin again."""
+        if now >= self.wake_at():
+            self._retry_at = {digest: at for digest, at in self._retry_at.items() if at > now}
             self._has_changed = True
+
+    def wake_at(self) -> float:
+        """When the next pause is over."""
+        return min(self._retry_at.values(), default=NEVER)
 
     def work_done(self, done: WorkDone) -> bool:
         """Note what a result has given here; return False if that is not wanted."""
@@ -155,7 +190,15 @@ class SmallResults:
             self._applying, self._has_changed = None, True
 
     def _forget_failures(self) -> None:
-        self._not_at_owner, self._unavailable, self._failed_rounds = set(), set(), set()
+        self._not_at_owner, self._failed_rounds = set(), set()
+        if not self._wanted:  # or short rounds would let a site try for ever
+            self._failures.clear()
+
+    def _are_available(self, blobs: Iterable[Digest]) -> bool:
+        return all(self._failures[blob] < TRIES_MAX or self._context.is_held(blob) for blob in blobs)
+
+    def _is_to_fetch(self, blob: Digest) -> bool:
+        return not (blob in self._fetching or blob in self._retry_at or self._context.is_held(blob))
 
     # --- planning --------------------------------------------------------------------------------
     def go_on(self) -> list[Digest]:
@@ -191,14 +234,18 @@ class SmallResults:
             self._proposed = None
 
     def _plan(self, value: JobValue) -> Chain | None:
-        """Return the results that give the wanted blobs; None while the records of some rounds are on their way."""
-        last, blobs = self._committed.get(value.round), _blobs_of(value)
-        if self._wanted.keys().isdisjoint(blobs):
-            last = self._proposed
-            if last is None or self._wanted.keys().isdisjoint(blobs := last.after):
-                return ()
+        """Return the results that give the wanted blobs; None while the records of some rounds are on their way.
+
+        A wish for an earlier round's blobs stands for the newest, which will be asked for next. So nothing is dropped
+        that has been fetched for it.
+        """
+        last, blobs, wanted = self._committed.get(value.round), _blobs_of(value), self._wanted.keys()
+        if self._proposed and wanted.isdisjoint(blobs) and not wanted.isdisjoint(self._proposed.after):
+            last, blobs = self._proposed, self._proposed.after
+        elif not wanted or all(map(self._context.is_held, blobs)):
+            return ()
         elif last is None or last.parameters != value.parameters:
-            if self._history.last(value) is None and self._history.is_catching_up:
+            if self._history.last(value) is None and self._history.is_expecting(TRIES_MAX):
                 return None
             last = None
         chain = () if last is None else self._find_chain(last, value)
@@ -213,13 +260,13 @@ class SmallResults:
         while self._is_usable(first := chain[0]):
             if all(blob in self._fetching or self._context.is_held(blob) for blob in first.before):
                 return chain
-            if not from_snapshot and _starts_from_snapshot(first) and self._unavailable.isdisjoint(first.before):
+            if not from_snapshot and _starts_from_snapshot(first) and self._are_available(first.before):
                 from_snapshot = chain
             number = first.round - 1
             earlier = self._committed.get(number)
             if earlier is None or earlier.after != first.before:
                 is_awaited = number > max(0, value.round - RESULTS_KEPT) and number not in self._history.rounds
-                return None if is_awaited and self._history.is_catching_up else from_snapshot
+                return None if is_awaited and self._history.is_expecting(TRIES_MAX) else from_snapshot
             chain = (earlier, *chain)
         return from_snapshot
 
@@ -237,7 +284,7 @@ class SmallResults:
         if computed and result.after and _have_same_inputs(computed, result) and computed.after != result.after:
             self._warn(DIFFERS.format(result.round))
             return False
-        return result.round not in self._failed_rounds and self._unavailable.isdisjoint(_ranges_of(result))
+        return result.round not in self._failed_rounds and self._are_available(_ranges_of(result))
 
     # --- acting ----------------------------------------------------------------------------------
     def _fetch_in_full(self, blobs: Iterable[Digest]) -> None:
@@ -253,14 +300,14 @@ class SmallResults:
         """Apply the first result once its blobs are here; meanwhile fetch those of the second."""
         first, is_held = chain[0], self._context.is_held
         for blob in first.before:
-            if blob not in self._fetching and not is_held(blob):
+            if self._is_to_fetch(blob):
                 self._fetching[blob] = True
                 self._outbox.emit(FetchBlob(blob, self._sources()))
         for result in chain[:2]:
             # Each site begins with another range, so that all owners send at once.
             start = int.from_bytes(self._me[:4], "big") % max(1, len(result.ranges))
             for part in (*result.ranges[start:], *result.ranges[:start]):
-                if len(self._fetching) < FETCHES_MAX and part.digest not in self._fetching and not is_held(part.digest):
+                if len(self._fetching) < FETCHES_MAX and self._is_to_fetch(part.digest):
                     self._fetch_range(result, part)
         ranges = _ranges_of(first)
         if self._applying is None and all(map(is_held, (*first.before, *ranges))):

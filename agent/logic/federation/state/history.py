@@ -209,6 +209,10 @@ class RoundHistory:
         """Whether a round is on its way; False between two tries."""
         return self._seeking is not None and self._retry_at == NEVER
 
+    def is_expecting(self, tries_max: int) -> bool:
+        """Whether a round is sought, and fewer than ``tries_max`` tries have failed."""
+        return self._seeking is not None and self._tries < tries_max
+
     def resume(self, value: JobValue, since: int) -> None:
         """As ``follow``, for an operator who looks at a job that is over; other sites may have deleted its rounds."""
         if since < self._since or self.has_given_up:
