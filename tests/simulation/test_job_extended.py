@@ -26,6 +26,8 @@ SCENARIOS = {
     "late updates": replace(FAULTS, staleness_max=2, sites_min=3),
     "secure sums": replace(CALM, secure_sum=True, sites_min=3),
     "epochs": SHARED,
+    "small results": replace(FAULTS, result_bits=4, ranges=3, overlap=0.2),
+    "epochs with overlap": replace(SHARED, result_bits=4, overlap=0.2),
 }
 
 
@@ -73,7 +75,7 @@ def test_an_extension_outlives_aggregators_and_the_document(name):
     for seed in range(portion(12, 4)):
         report, end = run(seed, SCENARIOS[name], 1)
         assert report.violations == [], seed
-        extended += end.totals.passes == 2 if name == "epochs" else end.round == 6
+        extended += end.totals.passes == 2 if SCENARIOS[name].shared else end.round == 6
     assert extended
 
 
@@ -86,9 +88,11 @@ def test_either_the_extension_or_the_last_round_comes_first():
     assert ends == {(3, 0), (6, 6)}
 
 
+@pytest.mark.parametrize("exchange", [{}, {"result_bits": 4, "ranges": 2, "overlap": 0.2}])
 @pytest.mark.parametrize("length", [{"round_steps": 4}, {"round_seconds": 1.0}])
-def test_a_paused_job_with_a_shared_dataset_counts_each_sample_once(length):
-    scenario = replace(CALM, rounds=500, seconds=60.0, shared=SharedData((300, 450, 280), passes=1, **length))
+def test_a_paused_job_with_a_shared_dataset_counts_each_sample_once(length, exchange):
+    data = SharedData((300, 450, 280), passes=1, **length)
+    scenario = replace(CALM, rounds=500, seconds=60.0, shared=data, **exchange)
     for seed in range(portion(8, 4)):
         world = ExtendedWorld(Random(seed), scenario, JobsUnderTest())
 

@@ -20,6 +20,7 @@ SCENARIOS = {
     "sampling": replace(BAD, sites=12, sites_per_round=3),
     "late updates": replace(BAD, staleness_max=2),
     "new members": replace(BAD, sites=10, turnover=2, gone=0),
+    "small results": replace(BAD, outer="momentum", result_bits=4, ranges=3),
 }
 
 
