@@ -39,6 +39,11 @@ class EarlyAttempt:
         """The time of the wait and of the merge, which is no training."""
         self.has_stepped = False
 
+    @property
+    def lacks_result(self) -> bool:
+        """Whether the model is still without the last round's result."""
+        return not self._has_paused
+
     def between_steps(self, share: float | None) -> float:
         """Pause if it is time; return for how many seconds. ``share``: of the round; None if that is not known."""
         self.has_stepped = True

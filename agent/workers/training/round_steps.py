@@ -108,6 +108,11 @@ class RoundSteps:
         """The pass that the latest batch is from."""
         return self._batch.epoch if self._batch else 0
 
+    @property
+    def is_early(self) -> bool:
+        """Whether the round has begun early, and the last round's result has yet to come."""
+        return self._early is not None and self._early.lacks_result
+
     def draw(
         self,
         data: Any,

@@ -61,6 +61,11 @@ class Run:
         """The pass over the data that the current batch's first row is from, counted from 0."""
         return self._current().epoch
 
+    @property
+    def is_early(self) -> bool:
+        """Whether the model still lacks the last round's result, which happens only with ``overlap``."""
+        return self._current().is_early
+
     def keep(self, name: str, make: Callable[[], KeptT], *, step: int | None = None) -> KeptT:
         """Return the object of this name; ``make`` is called if this process does not have it yet.
 

@@ -125,7 +125,7 @@ class Recipe:
             self._idle_rows = RowCounts()
         model = run.parallelize(model, shard=self._settings["fsdp"])
         optimizer = run.keep("optimizer", lambda: self._make_optimizer(model, run.device))
-        for batch in run.batches(data):
+        for number, batch in enumerate(run.batches(data)):
             parts, tokens = self._divide(batch["samples"], run)
             rate = self._settings["learning_rate"] * self.rate_share(run.step, run.progress)
             for part in parts:
@@ -144,7 +144,7 @@ class Recipe:
                 optimizer.step()
                 optimizer.zero_grad()
             if self._settings["log_samples"]:
-                _log_samples(batch, run)
+                _log_samples(batch, number, rate, run)
         if self._idle_rows is not None and self._idle_rows.rows >= IDLE_ROWS_MIN:
             self._idle_rows.require_mostly_usable()
 
@@ -210,8 +210,19 @@ def _gather(numbers: list[float], run: Any) -> list[list[float]]:
     return every.tolist()
 
 
-def _log_samples(batch: Data, run: Any) -> None:
+def _log_samples(batch: Data, number: int, rate: float, run: Any) -> None:
+    """``number``: of the batch in its attempt. A site may begin a round several times, at any global step."""
     checksum = zlib.crc32(b"".join(sample.tokens.numpy().tobytes() for sample in batch["samples"]))
-    place = {"round": run.round, "step": run.step, "epoch": run.epoch, "progress": round(run.progress, 6)}
-    line = place | {"samples": batch["rows"], "crc32": checksum}
+    line = {
+        "round": run.round,
+        "batch": number,
+        "step": run.step,
+        "epoch": run.epoch,
+        "progress": round(run.progress, 6),
+        "rate": rate,
+        "is_early": run.is_early,
+        "is_restarted": run.is_restarted,
+        "samples": batch["rows"],
+        "crc32": checksum,
+    }
     sys.stdout.write(f"{json.dumps(line)}\n")
