@@ -1,4 +1,4 @@
-"""The two references, in plain PyTorch and transformers without Atoll: DiLoCo, and training on pooled data."""
+"""The references, in plain PyTorch and transformers without Atoll: two DiLoCo loops, and training on pooled data."""
 
 import copy
 import math
@@ -31,59 +31,93 @@ def held_out_loss(folder, model):
     return float(loss_of(model.eval(), read_rows(folder, "val")))
 
 
-class Worker:
-    """A model with the recipe's default optimizer and schedule."""
+def rate_at(progress, job):
+    """The recipe's default schedule. `progress`: the share of the whole training that is done."""
+    return job["learning_rate"] * min(1, progress / 0.05) * (0.1 + 0.45 * (1 + math.cos(math.pi * progress)))
 
-    def __init__(self, model, job):
-        self.model, self.rate = model, job["learning_rate"]
+
+class Worker:
+    """A model with the recipe's default optimizer."""
+
+    def __init__(self, model):
+        self.model = model
         matrices = [weight for weight in model.parameters() if weight.dim() > 1]
         others = [weight for weight in model.parameters() if weight.dim() <= 1]
         groups = [{"params": matrices, "weight_decay": 0.1}, {"params": others, "weight_decay": 0.0}]
         self.optimizer = torch.optim.AdamW(groups, betas=(0.9, 0.95))
 
-    def step(self, rows, progress):
-        """`progress`: the share of the whole training that is done."""
-        share = min(1, progress / 0.05) * (0.1 + 0.45 * (1 + math.cos(math.pi * progress)))
+    def step(self, rows, rate):
         for group in self.optimizer.param_groups:
-            group["lr"] = self.rate * share
+            group["lr"] = rate
         loss_of(self.model, rows).backward()
         torch.nn.utils.clip_grad_norm_(self.model.parameters(), 1.0)
         self.optimizer.step()
         self.optimizer.zero_grad()
 
 
-def begin(folder, job):
-    """Return the job's first model, and the rows of all epochs."""
+class Outer:
+    """The shared model with DiLoCo's outer optimizer (Douillard et al. 2023)."""
+
+    def __init__(self, model):
+        self.model = model
+        self.optimizer = torch.optim.SGD(model.parameters(), lr=0.7, momentum=0.9, nesterov=True)
+
+    def step(self, weights):
+        """`weights`: for each worker of the round, how much its change counts."""
+        total = sum(weights.values())
+        for name, shared in self.model.named_parameters():
+            changes = [weight * (shared - worker.model.get_parameter(name)) for worker, weight in weights.items()]
+            shared.grad = sum(changes).detach() / total
+        self.optimizer.step()
+
+
+def first_model(folder, job):
     torch.set_num_threads(1)
-    torch.manual_seed(job["seed"])
-    rows = read_rows(folder, "train")
-    shuffled = torch.cat([rows[torch.randperm(len(rows))] for _ in range(job["epochs"])])
-    return read_model(folder, folder / job["start"]), shuffled
+    return read_model(folder, folder / job["start"])
 
 
-def diloco(folder, job, rounds):
-    """Train with four equal workers that never fail (Douillard et al. 2023); return the held-out loss."""
-    model, rows = begin(folder, job)
-    workers = [Worker(copy.deepcopy(model), job) for _ in range(WORKERS)]
-    outer = torch.optim.SGD(model.parameters(), lr=0.7, momentum=0.9, nesterov=True)
-    steps = rows.split(WORKERS * job["batch"])
+def shuffled_steps(folder, job, order):
+    """Return the rows of all epochs, in steps for four workers. `order`: which of the seed's orders, from 0."""
+    rows, random = read_rows(folder, "train"), np.random.default_rng([job["seed"], order])
+    shuffled = torch.cat([rows[random.permutation(len(rows))] for _ in range(job["epochs"])])
+    return shuffled.split(WORKERS * job["batch"])
+
+
+def diloco(folder, job, rounds, order):
+    """Train with four equal workers that never fail; return the held-out loss."""
+    outer, steps = Outer(first_model(folder, job)), shuffled_steps(folder, job, order)
+    workers = [Worker(copy.deepcopy(outer.model)) for _ in range(WORKERS)]
     for steps_of_round in torch.arange(len(steps)).tensor_split(rounds):
         for number, worker in enumerate(workers):
-            worker.model.load_state_dict(model.state_dict())
+            worker.model.load_state_dict(outer.model.state_dict())
             for step in steps_of_round.tolist():
                 if len(batch := steps[step][number::WORKERS]):
-                    worker.step(batch, step / len(steps))
-        for name, weight in model.named_parameters():
-            mean = torch.stack([worker.model.get_parameter(name).data for worker in workers]).mean(0)
-            weight.grad = weight.data - mean
-        outer.step()
-    return held_out_loss(folder, model)
+                    worker.step(batch, rate_at(step / len(steps), job))
+        outer.step(dict.fromkeys(workers, 1))
+    return held_out_loss(folder, outer.model)
+
+
+def replay(folder, job, rounds):
+    """Train with the batches and learning rates of Atoll's updates, in float32 and without overlap.
+
+    `rounds`: the updates of each. Return the held-out loss.
+    """
+    outer, rows, workers = Outer(first_model(folder, job)), read_rows(folder, "train"), {}
+    for updates in rounds:
+        for update in updates:
+            if update.has_new_optimizer or update.site not in workers:
+                workers[update.site] = Worker(copy.deepcopy(outer.model))
+            worker = workers[update.site]
+            worker.model.load_state_dict(outer.model.state_dict())
+            for step in update.steps:
+                worker.step(rows[step["samples"]], step["rate"])
+        outer.step({workers[update.site]: update.samples for update in updates})  # all rows have as many tokens
+    return held_out_loss(folder, outer.model)
 
 
 def pooled(folder, job):
     """Train one model on the batches of four workers together, as data parallelism does; return the held-out loss."""
-    model, rows = begin(folder, job)
-    worker, steps = Worker(model, job), rows.split(WORKERS * job["batch"])
+    worker, steps = Worker(first_model(folder, job)), shuffled_steps(folder, job, order=0)
     for step, batch in enumerate(steps):
-        worker.step(batch, step / len(steps))
-    return held_out_loss(folder, model)
+        worker.step(batch, rate_at(step / len(steps), job))
+    return held_out_loss(folder, worker.model)

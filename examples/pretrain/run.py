@@ -12,7 +12,9 @@ import tomllib
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
+from itertools import chain
 from pathlib import Path
+from statistics import fmean
 
 HERE = Path(__file__).resolve().parent
 sys.path.insert(1, str(HERE.parent))
@@ -22,6 +24,7 @@ try:
     import plain
     import psutil
     import torch
+    import updates
     from local_fleet import Failed, Fleet, say, step, until
     from safetensors.torch import save_file
     from transformers import AutoConfig, AutoModelForCausalLM
@@ -32,8 +35,16 @@ except ModuleNotFoundError as error:
 
 FIRST_SITES, SLOW_SITE, LATE_SITE = ("oslo", "rome", "graz"), "graz", "lyon"
 JOINS_AFTER_SHARE, KILLED_AFTER_SHARE = 0.05, 0.4  # of the job's samples
-DIFFERENCE_MAX = 0.02
 SHORT_ROWS, SHORT_ROUND_STEPS = 1200, 4
+# Each names all four keys, because the recipe would choose those that are left out.
+EXCHANGES = {
+    "plain": {"update_bits": 32, "result_bits": 32, "ranges": 1, "overlap": 0.0},
+    "small": {"update_bits": 4, "result_bits": 4, "ranges": 4, "overlap": 0.0},
+    "overlap": {"update_bits": 4, "result_bits": 4, "ranges": 4, "overlap": 0.2},
+}
+ORDERS = 3  # of the rows, for plain DiLoCo, whose loss varies by 3 % with the order
+DIFFERENCES_MAX = {"plain DiLoCo": 0.02, "replay": 0.01}
+OVERLAP_DIFFERENCE_MAX = 0.03
 HALT_S, HALTS_BETWEEN_SEARCHES = 0.05, 20
 SETTINGS = """
 [training]
@@ -137,13 +148,15 @@ def slowed_down(site):
         thread.join()
 
 
-def prepare(folder, *, is_short):
+def prepare(folder, exchange, seed, *, is_short):
     """Write the job's files, and return its keys and the number of samples in all its epochs."""
     step("Python's own documentation becomes a tokenizer and rows of tokens")
     shutil.copytree(HERE / "model", folder / "model")
     text = (HERE / "job.toml").read_text()
     if is_short:
         text = re.sub(r"round_steps = \d+", f"round_steps = {SHORT_ROUND_STEPS}", text)
+    text = re.sub(r"seed = \d+", f"seed = {seed}", text)
+    text = "".join(f"{key} = {value}\n" for key, value in EXCHANGES[exchange].items()) + text
     (folder / "job.toml").write_text(text)
     job = tomllib.loads(text)
     config = AutoConfig.from_pretrained(folder / "model")
@@ -156,34 +169,55 @@ def prepare(folder, *, is_short):
     return job, job["epochs"] * rows
 
 
-def compare(folder, job, rounds):
-    """Print the three losses, and return by how much Atoll's is above that of plain DiLoCo."""
-    step(f"Plain PyTorch trains on the same tokens: with DiLoCo in {rounds} rounds as well, and on pooled data")
+def count_early_steps(rounds):
+    """Print and return the share of the committed steps that sites took before they had the last round's result."""
+    early, steps = Counter(), Counter()
+    for update in chain.from_iterable(rounds):
+        early[update.site] += update.early_steps
+        steps[update.site] += len(update.steps)
+    share = early.total() / steps.total()
+    say(f"early steps: {share:.1%}; " + ", ".join(f"{site} {early[site]} of {steps[site]}" for site in steps))
+    return share
+
+
+def compare(folder, job, rounds, orders):
+    """Print and return the held-out losses by their names, and those of plain DiLoCo for each order of the rows."""
+    step(f"Plain PyTorch trains on the same tokens: with DiLoCo in {len(rounds)} rounds as well, and on pooled data")
     with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
-        references = pool.submit(plain.diloco, folder, job, rounds), pool.submit(plain.pooled, folder, job)
-        diloco, pooled = (reference.result() for reference in references)
+        replay = pool.submit(plain.replay, folder, job, rounds)
+        dilocos = [pool.submit(plain.diloco, folder, job, len(rounds), order) for order in range(orders)]
+        pooled = pool.submit(plain.pooled, folder, job)
     atoll = plain.held_out_loss(folder, plain.read_model(folder, folder / "result/final.safetensors"))
-    say("held-out loss")
-    for name, loss in {"Atoll": atoll, "plain DiLoCo": diloco, "pooled data": pooled}.items():
-        say(f"{name:13} {loss:.4f}  {loss / diloco - 1:+.1%}")
-    return atoll / diloco - 1
+    of_orders = [diloco.result() for diloco in dilocos]
+    references = {"replay": replay.result(), "plain DiLoCo": fmean(of_orders), "pooled data": pooled.result()}
+    say(f"held-out loss\n{'Atoll':13} {atoll:.4f}")
+    for name, loss in references.items():
+        say(f"{name:13} {loss:.4f}  Atoll differs by {atoll / loss - 1:+.2%}")
+    say("plain DiLoCo is the mean over the orders of the rows: " + ", ".join(f"{loss:.4f}" for loss in of_orders))
+    return {"Atoll": atoll, **references}, of_orders
 
 
-def keep_logs(fleet, job, target):
-    shutil.copytree(fleet.folder / "job/corpus", target / "corpus")
+def keep_logs(folder, job, logs, target):
+    shutil.copytree(folder / "corpus", target / "corpus")
     (target / "job.json").write_text(json.dumps(job, indent=2))
-    for name, site in fleet.sites.items():
-        (target / f"{name}.log").write_text(site.json("job", "logs", job["id"])["log"])
+    for name, log in logs.items():
+        (target / f"{name}.log").write_text(log)
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--exchange", choices=EXCHANGES, default="plain", help="small: 4 bits in both directions")
+    parser.add_argument("--seed", type=int, default=1, help="for the first weights and the order of the rows")
+    parser.add_argument("--short", action="store_true", help="too few tokens to judge the losses")
+    parser.add_argument("--logs", type=Path, help="a new directory for the corpus, the sites' logs and the figures")
+    return parser.parse_args()
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--short", action="store_true", help="too few tokens to judge the losses")
-    parser.add_argument("--logs", type=Path, help="a new directory for the corpus, the rounds and the sites' logs")
-    args = parser.parse_args()
+    args = parse_arguments()
     with Fleet() as fleet:
         folder = fleet.folder / "job"
-        job, samples = prepare(folder, is_short=args.short)
+        job, samples = prepare(folder, args.exchange, args.seed, is_short=args.short)
         story = Story(fleet, folder, samples)
         with slowed_down(fleet.site(SLOW_SITE)):
             story.submit()
@@ -192,13 +226,22 @@ def main():
             finished = story.finish()
         if (counted := samples_by_site(finished).total()) != samples:
             raise Failed(f"the job has trained on {counted} samples instead of {samples}")
+        logs = {name: site.json("job", "logs", finished["id"])["log"] for name, site in fleet.sites.items()}
         if args.logs:
-            keep_logs(fleet, finished, args.logs)
+            keep_logs(folder, finished, logs, args.logs)
         for site in fleet.sites.values():
             site.stop()
-        difference = compare(folder, job, len(finished["rounds_done"]))
-        if abs(difference) > DIFFERENCE_MAX and not args.short:
-            raise Failed(f"Atoll's loss is not within {DIFFERENCE_MAX:.0%} of plain DiLoCo's")
+
+        rounds = updates.committed(finished, logs)
+        early_share = count_early_steps(rounds)
+        losses, of_orders = compare(folder, job, rounds, 1 if args.short else ORDERS)
+        limits = dict.fromkeys(DIFFERENCES_MAX, OVERLAP_DIFFERENCE_MAX) if job["overlap"] else DIFFERENCES_MAX
+        if args.logs:
+            figures = {"losses": losses, "orders": of_orders, "limits": limits, "early_share": early_share}
+            (args.logs / "figures.json").write_text(json.dumps(figures | {"rounds": len(rounds)}, indent=2))
+        for name, limit in limits.items():
+            if abs(losses["Atoll"] / losses[name] - 1) > limit and not args.short:
+                raise Failed(f"Atoll's loss is not within {limit:.0%} of that of {name!r}")
 
 
 if __name__ == "__main__":
