@@ -67,7 +67,7 @@ class LinkTests:
 
     async def _measure(self, source: str) -> LinkSpeed:
         await self._time_burst(source, 0)  # makes the connections
-        round_trip_s, limit = await self._time_burst(source, 0)
+        round_trip_s, limit = min([await self._time_burst(source, 0, calls=1) for _ in range(TIMED_BURSTS)])
         until, count = monotonic_s() + TEST_S, FILLER_BYTES_MIN
         rates: list[float] = []
         while len(rates) < TIMED_BURSTS and (not rates or monotonic_s() < until):
@@ -80,9 +80,8 @@ class LinkTests:
         rate = min(max(rates), limit) if limit > 0 else max(rates)
         return {"bytes_per_s": rate, "round_trip_s": round_trip_s}
 
-    async def _time_burst(self, source: str, count: int) -> tuple[float, int]:
+    async def _time_burst(self, source: str, count: int, calls: int = CALLS_AT_ONCE) -> tuple[float, int]:
         """Return the seconds until all answers are here, and the source's limit."""
         began, asked = monotonic_s(), LINK_FILLER.arguments(bytes=count)
-        calls = (self._core.questions.ask(source, LINK_FILLER, asked) for _ in range(CALLS_AT_ONCE))
-        answers = await asyncio.gather(*calls)
+        answers = await asyncio.gather(*(self._core.questions.ask(source, LINK_FILLER, asked) for _ in range(calls)))
         return monotonic_s() - began, answers[0]["limit_bytes_per_s"]

@@ -379,7 +379,7 @@ def _checked_job(form: _JobForm) -> Job:
     job = form if isinstance(form, Job) else form.job
     if job.is_split != isinstance(form, bodies.SplitJob):
         raise Malformed(
-            "a job's shared dataset, length of rounds or exchange is in a form that older sites would ignore"
+            "a job's shared dataset, round length or exchange is in a form that older sites would ignore"
         )
     if job.is_split:
         return job

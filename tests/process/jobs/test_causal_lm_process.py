@@ -122,6 +122,22 @@ def test_a_running_job_warns_of_skipped_chats_and_its_checkpoint_loads(sites, fo
     assert not trained.model.norm.weight.equal(base.model.norm.weight)
 
 
+def test_the_recipe_chooses_its_exchange_for_slow_links_and_says_why(sites, folder):
+    site, keys = sites[0], 'dataset = "chats"\nrounds = 2\nbatch = 1\nround_steps = 3\nranges = 1\n'
+    figures = ("--parameters", "1e8", "--link-mbit", "20", "--train-seconds", "300")
+    expected = {"ranges": 1, "update_bits": 4, "result_bits": 4, "overlap": 0.2}
+    submitted = submit(site, folder, keys, "--json", *figures)
+    assert submitted.returncode == 0, submitted.stderr
+    answer = json.loads(submitted.stdout)
+    assert answer.items() >= expected.items()
+    path = f"/1/jobs/{answer['id']}"
+    wait_for(lambda: has_finished(sites[1].get(path)), 600, "the job ends", sites)
+    assert sites[1].get(path).items() >= expected.items()
+    shown = sites[1].cli("job", "show", answer["id"]).stdout
+    assert "the recipe chose update_bits = 4, result_bits = 4, overlap = 0.2" in shown
+    assert "links of 20 Mbit/s, as --link-mbit says" in shown
+
+
 @pytest.mark.prove
 def test_a_job_that_can_train_on_no_chat_fails_in_its_first_round(sites, folder):
     push_chats(sites[0], folder, "agents", ["agent"])

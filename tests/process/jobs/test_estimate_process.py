@@ -5,6 +5,9 @@ from collections.abc import Iterator
 import pytest
 from daemon_cluster import Daemon, has_finished, that_met, wait_for
 
+from agent.cli.shared.client import Json
+from agent.foundation.errors import AtollError
+
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
 CODE = """
@@ -58,3 +61,12 @@ def test_a_shipped_recipe_is_estimated_too(sites: list[Daemon]) -> None:
     assert found["rests_on"]["sites"].startswith("2 sites are assumed")
     assert "--link-mbit" in found["rests_on"]["links"]
     assert 0 < found["busy_share"] < 1
+
+
+@pytest.mark.parametrize(
+    ("question", "arguments", "said"),
+    [("link-filler", {"bytes": 1 << 30}, "bytes must be"), ("link-test", {"source": 1}, "source must be")],
+)
+def test_a_link_test_checks_its_arguments(sites: list[Daemon], question: str, arguments: Json, said: str) -> None:
+    with pytest.raises(AtollError, match=said):
+        sites[0].admin.post(f"/1/sites/munich/{question}", arguments)

@@ -148,8 +148,7 @@ class _Level:
     def _collect_updates(self) -> Exchange:
         job, sites, ranges = self._job, self._sites, self._ranges
         whole_bytes = self._model_bytes * (1 + self._controls)
-        part_bytes = whole_bytes / ranges
-        part_bytes = part_bytes * SHARE_OF_BITS[job.update_bits] if job.is_quantized else self._coded(part_bytes)
+        part_bytes = self._part_bytes()
         has_groups = ranges == 1 and sites > UPDATES_AT_ONE_SITE and not job.robust_rule
         groups = isqrt(sites) if has_groups else 1
         of_sites = (sites / groups - 1) * part_bytes
@@ -182,12 +181,20 @@ class _Level:
         kept_bytes = self._kept_bytes()
         to_committee = (members - 1) * kept_bytes
         to_others = self._coded(self._model_bytes) if self._sites > members else 0.0
+        # The others begin later, which costs no time while a single aggregator still receives the members' updates.
+        head_start = (members - 1) * self._part_bytes() if self._ranges == 1 else 0.0
+        late_s = max(0.0, self._transfer_s(to_others, to_others) - head_start / self._links.typical_bytes_per_s)
         return Exchange(
-            download_s=self._transfer_s(joined, range_bytes) + self._transfer_s(to_others, to_others),
+            download_s=self._transfer_s(joined, range_bytes) + late_s,
             commit_s=self._transfer_s(to_committee, kept_bytes),
             sent_bytes=to_committee + to_others * min(1.0, self._sites / members - 1),
             received_bytes=joined,
         )
+
+    def _part_bytes(self) -> float:
+        """Return the bytes with which one range of an update crosses a link."""
+        part_bytes = self._model_bytes * (1 + self._controls) / self._ranges
+        return part_bytes * SHARE_OF_BITS[self._job.update_bits] if self._job.is_quantized else self._coded(part_bytes)
 
     def _kept_bytes(self) -> float:
         return self._coded(self._model_bytes) + self._coded(self._state_bytes)

@@ -168,6 +168,7 @@ function showJob(place, site, id) {
     accounts.update(job.privacy);
     if (job.gpu_sites?.length) told.push(["On a GPU", job.gpu_sites.join(", ")]);
     if (job.sites_per_round) told.push(["Sites per round", `${job.sites_per_round}, drawn at random`]);
+    if (job.exchange_note) told.push(["Exchange", `the recipe ${job.exchange_note.replaceAll("\n", "; ")}`]);
     if (job.repeat) told.push(["Cycles", `${job.repeat.cycle} of at most ${job.repeat.cycles_max}; the next needs ${job.repeat.labels_new} new rows and a rest of ${job.repeat.hours_min} h`]);
     if (job.start) told.push([job.evaluate_only ? "Only evaluates" : "Starts from", job.start]);
     if (job.patience && job.best) told.push(["Early stopping", `after ${job.patience} rounds without progress; the result is the best round, ${job.best.round}`]);
