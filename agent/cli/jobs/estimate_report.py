@@ -49,7 +49,7 @@ def format_estimate(report: Json) -> Iterator[str]:
         yield f"the busiest site sends {sent} and receives {received} in a round"
     yield "this rests on:"
     yield from (f"  {clean(origin)}" for origin in report["rests_on"].values())
-    yield "  typical speeds of a core for quantizing, averaging and applying"
+    yield "  an assumed speed of the processors for quantizing, averaging and applying"
 
 
 def _format_steps(report: Json) -> Iterator[str]:

@@ -4,7 +4,7 @@ import argparse
 import base64
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from statistics import median
+from statistics import median_low
 from typing import Any, Final
 
 from agent.cli.jobs.checks_without_data import BuiltModel
@@ -21,6 +21,8 @@ from agent.wire.documents.kinds import BODIES
 MBIT_BYTES: Final = 1e6 / 8
 ASSUMED_MBIT: Final = 100.0
 """For a link that cannot be measured: an office's uplink."""
+TRUSTED_MBIT: Final = 200.0
+"""The filler of a test passes both sites' control processes, which on busy machines carry little more than this."""
 ASSUMED_TRAINING_S: Final = 60.0
 """The default of 100 steps on a GPU. Only the choice uses it; an estimate shows no round time without a real figure."""
 NAMES_SHOWN_MAX: Final = 3
@@ -109,11 +111,13 @@ def _find_links(measured: MeasuredLinks | None, given: GivenFigures) -> tuple[Li
     assumption = f"{_format_rate(assumed)} are assumed {where}; give the speed with --link-mbit"
     if measured is None or not measured.bytes_per_s:
         return Links(assumed, assumed), assumption
-    typical, slowest = median(measured.bytes_per_s), min(measured.bytes_per_s)
+    typical, slowest = median_low(measured.bytes_per_s), min(measured.bytes_per_s)
     origin = (
         f"links of {_format_rate(typical)} (the slowest {_format_rate(slowest)}) and round trips of"
         f" {measured.round_trip_s * 1000:.0f} ms, measured at {len(measured.bytes_per_s)} sites"
     )
+    if slowest > TRUSTED_MBIT * MBIT_BYTES:
+        origin += "; the test may understate such fast links, so give their speed with --link-mbit if you know it"
     if untested:
         return Links(typical, min(slowest, assumed), measured.round_trip_s), f"{origin}; at most {assumption}"
     return Links(typical, slowest, measured.round_trip_s), origin

@@ -69,4 +69,4 @@ def test_a_shipped_recipe_is_estimated_too(sites: list[Daemon]) -> None:
 )
 def test_a_link_test_checks_its_arguments(sites: list[Daemon], question: str, arguments: Json, said: str) -> None:
     with pytest.raises(AtollError, match=said):
-        sites[0].admin.post(f"/1/sites/munich/{question}", arguments)
+        sites[0].admin.post(f"/1/sites/munich/{question}", {"arguments": arguments})

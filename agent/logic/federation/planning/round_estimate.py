@@ -22,10 +22,9 @@ CODED_SHARE: Final = 0.78
 STATE_COPIES: Final = {"none": 0, "momentum": 1, "nesterov": 1, "adam": 2, "yogi": 2}
 """The outer optimizer's state, in copies of the parameters."""
 STORED_BYTES_PER_S: Final = 400e6
-"""One core writes, hashes and stores float32 values so fast."""
 QUANTIZED_BYTES_PER_S: Final = 400e6
 AVERAGED_BYTES_PER_S: Final = 800e6
-"""These two count float32 values too."""
+"""Assumed speeds of one core, in float32 values. They decide only where links have gigabits."""
 TRANSFER_ROUND_TRIPS: Final = 8
 """The call that announces a blob, its manifest, and the opening of a stream."""
 COMMIT_ROUND_TRIPS: Final = 3

@@ -54,6 +54,7 @@ def test_slower_links_get_the_settings_that_cost_more_loss(mbit: float, expected
     chosen, note = choose({"round_seconds": 300}, mbit)
     assert chosen == expected
     assert f"links of {mbit:,} Mbit/s" in note
+    assert ("may understate" in note) == (mbit > 200)
     assert all(f"{key} = {value}" in note.splitlines()[0] for key, value in expected.items())
 
 
