@@ -294,8 +294,10 @@ class Region(Struct):
 OuterOptimizer = Literal["none", "momentum", "nesterov", "adam", "yogi"]
 Correction = Literal["none", "scaffold"]
 Precision = Literal["float32", "bf16"]
-RANGES_MAX = 64
-"""The network links of 64 sites together are faster than any committee's disks."""
+RANGES_MAX = 256
+"""Up to so many sites, none sends more as they get more. Each then fetches so many parts and ranges in a round."""
+OLDER_RANGES_MAX = 64
+"""The most that release 0.5 reads."""
 PrivacyUnit = Literal["record", "shard", "site"]
 RobustRule = Literal["median", "trimmed"]
 """What a job file may name as its ``rule`` besides the mean; each is a file of ``agent.workers.aggregation.rules``."""
@@ -555,6 +557,7 @@ class Job(Body):
         """
         has_length = self.round_steps or self.round_seconds or self.passes
         has_new_exchange = self.has_small_results or self.overlap or self.cuts_quantized_updates
+        has_new_exchange = has_new_exchange or self.ranges > OLDER_RANGES_MAX
         return bool(self.shared_name or self.shared_data or has_length or self.takes_run or has_new_exchange)
 
     @property

@@ -198,7 +198,7 @@ class RemoteSite(Struct):
         return not self.is_metered and find_model(self.inventory, failing_key(key)) is not None
 
 
-READERS_MAX = 128
+READERS_MAX = 512
 """Readers of one update: a helper for each range, as many replacements, and the aggregators.
 
 Beyond that, the earliest readers are dropped.

@@ -535,6 +535,8 @@ class SumRange(Struct):
     summands: Annotated[tuple[Summand, ...], AtMost(MEMBERS_MAX)]
     is_probe: bool = omitted(False)
     """As in ``Keep``."""
+    is_early: bool = omitted(False)
+    """Only fetch these parts, and answer ``Done`` at once: the round still collects. For jobs that ``is_split``."""
 
 
 class RangeSummed(Struct):

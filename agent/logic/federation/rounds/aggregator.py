@@ -47,7 +47,7 @@ from agent.logic.bundles.error_summary import PASSING, Cause
 from agent.logic.distribution.fetch_schedule import SHARED_CHUNKS_MIN
 from agent.logic.election.committee_reconfiguration import CommitteeRoster
 from agent.logic.federation.rounds.aggregator_takeover import SuccessorSearch
-from agent.logic.federation.rounds.deadline import ASK_BEFORE_S, ASK_EVERY_S
+from agent.logic.federation.rounds.deadline import ASK_BEFORE_S, ASK_EVERY_S, head_start_s
 from agent.logic.federation.rounds.early_stopping import has_stalled, result_of
 from agent.logic.federation.rounds.evaluation import (
     EvaluationRequests,
@@ -180,7 +180,11 @@ Phase = Literal[
 Work = Literal["initialise", "aggregate", "sum ranges", "join ranges", "apply", "export"]
 EMPTY_SAMPLED_ROUNDS_MAX = 3
 """Secure sums of a sampled job that may fail in a row: while sites come and go, they disagree about the sample."""
-Timer = Literal["invite", "consider", "base", "adopt", "alone", "work", "begin", "commit", "date", "view", "finish"]
+FETCH_EARLY_AFTER_S = 1.0
+"""The owners of ranges are told of new updates this long after the first of them, so that one call names many."""
+Timer = Literal[
+    "invite", "consider", "parts", "base", "adopt", "alone", "work", "begin", "commit", "date", "view", "finish"
+]
 _WORST_FIRST = ("withdrawn", "training", "offered", "invited", "fetched", "out")
 """States of participants; those that a person has to look at come first."""
 
@@ -614,6 +618,8 @@ class Aggregator:
     def _notify(self, now: float, site: SiteId) -> None:
         begun, value = self._begun, self._value
         lease = None if self._leasing is None else self._leasing.lease_of(site, now)
+        if lease is not None:
+            lease = replace(lease, late_s=lease.late_s + head_start_s(self._job, site, self._history.last(value)))
         if site == self._me:
             self._sampled(value.round + 1, now)
             if lease is not None:
@@ -641,8 +647,16 @@ class Aggregator:
         """Note an update and fetch it; the reply ``collected`` promises nothing."""
         is_open = self.phase == "collecting"
         reply = self._cohort.collect(sender, offer, self._value, now, is_open=is_open)
+        if is_open and offer.parts and self._job.is_split:
+            self._later("parts", now + FETCH_EARLY_AFTER_S)
         self._soon("consider", now)
         return reply
+
+    def _fetch_parts_early(self, now: float) -> None:
+        status, value = self._cohort.status(), self._value
+        if self.phase == "collecting" and status.fetched and value.parameters is not None:
+            offered, expected = self._cohort.list_updates(status.fetched), len(status.fetched) + len(status.open)
+            self._range_coordinator.fetch_early(value.round + 1, self.epoch, value.parameters, offered, expected, now)
 
     def withdrawn(self, sender: SiteId, message: mesh_calls.Withdraw, now: float) -> None:
         """Note that the site will have no update for this round."""
@@ -697,6 +711,7 @@ class Aggregator:
     def view_changed(self, now: float) -> None:
         """Handle a change of the set of living sites."""
         self._range_coordinator.view_changed(now)
+        self._range_coordinator.drop_offline(now)
         self.sum.view_changed(now)
         self._soon("view", now)
         self._replication.look_again(now)
@@ -804,6 +819,7 @@ class Aggregator:
             elif now >= status.close_at and self._cohort.awaits_slower_sites(status, now):
                 self._waiting_for += ", which still train"
                 again_at = now + ASK_EVERY_S
+        again_at = min(again_at, self._cohort.waits_until(status, self._history.last(self._value)))
         if now < again_at:
             self._timers["consider"] = again_at
         return now < again_at
@@ -940,9 +956,6 @@ class Aggregator:
         elif ended.ranges:
             self._summed = ended
             self._start("join ranges", now)
-        elif not self._is_alone and not ended.is_ours:
-            self._is_alone = True  # the site that reported the failure may be cut off, or may lie
-            self._start("sum ranges", now)
         elif ended.missing or ended.spoiled:
             self._cohort.unreachable(ended.missing, now)
             self._cohort.refuse(ended.spoiled, ended.reason)
@@ -1333,7 +1346,9 @@ class Aggregator:
         if self.phase in ("securing", "committing"):
             link_s = max(map(self._context.link_s, self._register.voters().everyone), default=0.0)
             since = self._replication.progressed_at if self.phase == "securing" else self._stuck_since
-            if now - since > link_limit_s(STUCK_S, link_s, TRANSFER_ROUND_TRIPS):
+            # A member whose range was at a site that has died gets no data until that fetch has timed out.
+            stuck_s = 2 * STUCK_S if self.phase == "securing" and makes_result_ranges(self._job) else STUCK_S
+            if now - since > link_limit_s(stuck_s, link_s, TRANSFER_ROUND_TRIPS):
                 return "a majority of the committee has not responded for a while"
         if self.phase == "summing":
             return self.sum.resigned_because(now, OUT_OF_REACH_S)
@@ -1373,6 +1388,8 @@ class Aggregator:
                 self._look_around(now)
             case "consider":
                 self._consider(now)
+            case "parts":
+                self._fetch_parts_early(now)
             case "base":
                 if self._has_base(now):
                     self._base_arrived(now)

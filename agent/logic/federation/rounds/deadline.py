@@ -13,6 +13,11 @@ versions do not report any. Transfers that are running extend the wait too (``Co
 
 The job's time-out ends the wait for a minority. Unless its author has set it, it grows with rounds that take longer
 than the time-out itself, for the sites that make progress (``timeout_s``).
+
+Timed rounds with ``overlap`` on a shared dataset are stricter (``ends_together``). They exist to keep all sites busy,
+and the samples of a late site go to others. So a minority is waited for only while its work is worth the others' idle
+time (``worthwhile_wait_s``), and a majority until the time-out. A site that could not begin a round early gets a
+shorter one (``head_start_s``).
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -22,6 +27,7 @@ from statistics import median
 
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
+from agent.logic.federation.state.job_register_transitions import Contributions
 from agent.logic.training.trainer_messages import SILENCE_S_MIN
 from agent.wire.catalog_documents import Job
 
@@ -80,6 +86,31 @@ def patience_s(arrived_s: Sequence[float], own_s: Iterable[float] = ()) -> float
     spread = median(abs(seconds - middle) for seconds in arrived_s)
     common_s = middle + max(SPREADS * spread, SPREAD_LEAST * middle) + SLACK_S
     return max([common_s, *own])
+
+
+def ends_together(job: Job) -> bool:
+    """Whether the job's sites begin rounds early, and the aggregator can shorten the round of one that has not."""
+    return bool(job.overlap and job.round_seconds and job.leases_samples)
+
+
+def worthwhile_wait_s(
+    job: Job, arrived_s: Sequence[float], late: Collection[SiteId], here: int, last: Contributions | None
+) -> float:
+    """How long after the median arrival the ``late`` sites are waited for, in a job that ``ends_together``.
+
+    Each of them would bring a round's work, and each of the ``here`` sites may lose the time of the wait. A site whose
+    round was not shortened may also use its ``TIMED_SLACK``. ``last`` is the record of the round before.
+    """
+    has_whole_round = any(not head_start_s(job, site, last) for site in late)
+    slack_s = TIMED_SLACK * job.round_seconds if has_whole_round else 0.0
+    return max(job.round_seconds * len(late) / here, slack_s + patience_s(arrived_s))
+
+
+def head_start_s(job: Job, site: SiteId, last: Contributions | None) -> float:
+    """How much of the round after ``last`` other sites may have trained already, and this site probably has not."""
+    if not ends_together(job) or last is None or any(entry.site == site for entry in last.entries):
+        return 0.0
+    return job.overlap * job.round_seconds
 
 
 class SitePaces:

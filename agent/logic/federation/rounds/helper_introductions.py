@@ -6,10 +6,10 @@ any other.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 
-from agent.foundation.ids import SiteId
+from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.rounds.update_weighting import CountedUpdate
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import Label
@@ -23,8 +23,8 @@ class HelperIntroductions:
 
     def __init__(self, env: JobEnv) -> None:
         self._job, self._me, self._outbox, self._context = env
-        self._told: dict[SiteId, set[SiteId]] = {}
-        """The helpers that each site has been told of."""
+        self._told: dict[tuple[SiteId, Digest], set[SiteId]] = {}
+        """The helpers that each site has been told of, for its update."""
         self._calls: Counter[SiteId] = Counter()
         self._waiting: list[tuple[set[SiteId], Callable[[float], None]]] = []
         """One entry for each helper that is yet to be asked."""
@@ -33,7 +33,7 @@ class HelperIntroductions:
         """Let ``helpers`` fetch these updates; no site is told of the same helper twice."""
         others, alive = set(helpers) - {self._me}, self._context.alive()
         for update in counted:
-            told = self._told.setdefault(update.site, {update.site})
+            told = self._told.setdefault((update.site, update.offer.update), {update.site})
             if not (new := tuple(sorted(others - told))):
                 continue
             told.update(new)
@@ -44,6 +44,12 @@ class HelperIntroductions:
                 self._calls[update.site] += 1
                 message, ended = AllowFetch(self._job.id, new), partial(self._ended, update.site)
                 self._outbox.ask(update.site, message, LET_FETCH_TIMEOUT_S, ended)
+
+    def forget(self, updates: Collection[Digest], helper: SiteId) -> None:
+        """Let the next ``tell`` name the helper again to the sites of these updates."""
+        for (site, update), told in self._told.items():
+            if update in updates and site != helper:
+                told.discard(helper)
 
     def when_told(self, counted: Sequence[CountedUpdate], then: Callable[[float], None], now: float) -> None:
         """Call ``then`` once no call to the sites of these updates is under way."""

@@ -12,15 +12,18 @@ Rules:
 
 - The ranges are made from exactly the updates that the round counts. Every site gets the same list, which is fixed
   when the work begins. If one of its updates cannot be fetched or counted, all ranges are dropped, and the
-  aggregator begins again without that update.
+  aggregator begins again without that update. Each range then goes to the same site, which still has the other parts.
+- The aggregator drops an update only if it sees for itself that its site is gone, or if it fails itself to make the
+  range that another site has reported. That site may be cut off, or may lie.
 - Every site makes the same bytes for a range. If a site is gone, refuses or is slow, another one is asked; the
   aggregator comes last.
 - Nothing is on disk but the blobs. If the aggregator, or its successor, asks again, a range is made again. Results
   stay until the round is committed.
+- In a job that older sites do not read, the parts are fetched while the round still collects (``fetch_early``).
 """
 
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from math import isqrt
 from typing import Literal
@@ -29,6 +32,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.aggregator_watch import ENDED_HERE
+from agent.logic.federation.rounds.fetched_parts import FETCHES_MAX, FetchedParts, in_fetching_order
 from agent.logic.federation.rounds.helper_introductions import HelperIntroductions
 from agent.logic.federation.rounds.update_weighting import CountedUpdate
 from agent.logic.federation.state.effect_queue import SOURCES_MAX, JobEnv
@@ -38,14 +42,14 @@ from agent.logic.federation.state.transfer_calls import STILL_ARRIVING, TICK_S, 
 from agent.logic.training.missing_protection import NO_PRIVACY_FEATURE
 from agent.logic.training.update_ranges import parts_of
 from agent.wire.catalog_documents import RANGES_MAX, Job
-from agent.wire.mesh_calls import Declined, RangeNotSummed, RangeSummed, Reply, Summand, SumRange
+from agent.wire.mesh_calls import Declined, Done, RangeNotSummed, RangeSummed, Reply, Summand, SumRange
 
 UPDATES_AT_ONE_SITE = 32
 """Larger rounds are averaged in groups. For fewer updates, the second transfer takes longer than it saves."""
 GROUP_HELPERS_MAX = 3
 """Sites of a group that are asked for its mean before the aggregator makes it."""
-FETCHES_MAX = 8
-"""Fetches at a time: enough to keep a link busy, few enough not to overload it."""
+GROUPS_MAX = 64
+"""The groups decide how a mean is rounded, so all releases must have the same limit."""
 WORKS_MAX = RANGES_MAX
 """Most ranges at a time: the last remaining site may have to make all ranges of a round."""
 UNWANTED_MAX = 2 * FETCHES_MAX * WORKS_MAX
@@ -70,6 +74,8 @@ class _Work:
     to_fetch: deque[tuple[Digest, tuple[SiteId, ...]]] = field(default_factory=deque)
     under_way: set[Digest] = field(default_factory=set)
     missing: set[Digest] = field(default_factory=set)
+    has_progressed: bool = False
+    """A blob has arrived since the last probe. Small parts come too fast to be seen arriving."""
     token: int = -1
     result: Digest | None = None
 
@@ -80,6 +86,7 @@ class RangeWorker:
     def __init__(self, env: JobEnv) -> None:
         self._job, self._me, self._outbox, self._context = env
         self._works: list[_Work] = []
+        self._parts = FetchedParts(env)
         self._unwanted: dict[Digest, None] = {}
         self._value: JobValue | None = None
         self._is_over = False
@@ -87,13 +94,15 @@ class RangeWorker:
     # --- what is needed --------------------------------------------------------------------------
     def needs(self, digest: Digest) -> bool:
         """Whether a range needs the blob."""
+        if digest in self._parts.kept:
+            return True
         return any(digest in work.inputs or digest in (work.wanted.base, work.result) for work in self._works)
 
     @property
     def kept(self) -> set[Digest]:
         """All blobs that ranges need."""
         results = {work.result for work in self._works if work.result is not None}
-        return results.union(*(work.inputs | {work.wanted.base} for work in self._works))
+        return results.union(self._parts.kept, *(work.inputs | {work.wanted.base} for work in self._works))
 
     # --- asked -----------------------------------------------------------------------------------
     def called(self, call: int, sender: SiteId, wanted: SumRange, now: float) -> None:
@@ -108,6 +117,10 @@ class RangeWorker:
         if reason := self._refusal(sender, wanted):
             then(Declined(reason), now)
             return
+        if wanted.is_early:
+            self._parts.fetch_early(wanted)
+            then(Done(), now)
+            return
         # The epoch does not matter: a new aggregator can use what the last one had made.
         is_probe, wanted = wanted.is_probe, replace(wanted, epoch=0, is_probe=False)
         work = next((known for known in self._works if known.wanted == wanted), None)
@@ -121,7 +134,8 @@ class RangeWorker:
         elif work.result is not None:
             self._give(work, work.result)
             then(RangeSummed(work.result), now)
-        elif is_probe and any(map(self._context.is_arriving, work.under_way)):
+        elif is_probe and (work.has_progressed or any(map(self._context.is_arriving, work.under_way))):
+            work.has_progressed = False
             then(STILL_ARRIVING, now)
         else:
             # A site that asks again has given up its earlier call; at most two aggregators ask at a time.
@@ -143,9 +157,9 @@ class RangeWorker:
         return "" if has_protections and self._context.can_aggregate() else "this site does not aggregate"
 
     def _begin(self, work: _Work, sender: SiteId, now: float) -> None:
-        summands = work.wanted.summands
+        self._parts.stop_fetching()
         sources: dict[Digest, list[SiteId]] = {work.wanted.base: [sender]}
-        for summand in summands:
+        for summand in in_fetching_order(work.wanted):
             sources.setdefault(summand.part, []).append(summand.site)
             if summand.started_from is not None:
                 sources.setdefault(summand.started_from, []).append(summand.site)
@@ -163,6 +177,7 @@ class RangeWorker:
         if work.to_fetch or work.under_way:
             return
         if work.missing:
+            self._parts.keep(work.inputs)
             self._end(work, self._missing_reply(work), now)
             return
         wanted, work.token = work.wanted, self._outbox.number()
@@ -186,9 +201,11 @@ class RangeWorker:
     # --- blobs and work --------------------------------------------------------------------------
     def blob_arrived(self, digest: Digest, now: float) -> None:
         """Go on with the ranges that waited for the blob."""
+        self._parts.fetch_ended(digest)
         for work in tuple(self._works):
             if digest in work.under_way:
                 work.under_way.discard(digest)
+                work.has_progressed = True
                 self._go_on(work, now)
         if digest in self._unwanted:
             del self._unwanted[digest]
@@ -197,6 +214,7 @@ class RangeWorker:
     def blob_missing(self, digest: Digest, now: float) -> None:
         """Note that a part is missing; the aggregator decides what becomes of its update."""
         self._unwanted.pop(digest, None)
+        self._parts.fetch_ended(digest)
         for work in tuple(self._works):
             if digest in work.under_way:
                 work.under_way.discard(digest)
@@ -226,6 +244,7 @@ class RangeWorker:
         """Answer that the range cannot be made."""
         work = self._by_token(token)
         if work is not None:
+            self._parts.keep(work.inputs)
             spoiled = RangeNotSummed((), culprits, reason[:400])
             self._end(work, spoiled if culprits else Declined(reason[:400]), now)
 
@@ -235,6 +254,8 @@ class RangeWorker:
     # --- given up --------------------------------------------------------------------------------
     def moved(self, value: JobValue, now: float) -> None:
         """Drop the ranges of earlier rounds: the register holds ``value``."""
+        if value.state != "running" or (self._value is not None and self._value.round != value.round):
+            self._forget(*self._parts.release())
         self._value = value
         for work in tuple(self._works):
             if work.wanted.round <= value.round or value.state != "running":
@@ -243,17 +264,21 @@ class RangeWorker:
     def end(self, now: float) -> None:
         """The job is over."""
         self._is_over = True
+        self._forget(*self._parts.release())
         for work in tuple(self._works):
             self._end(work, Declined(ENDED_HERE), now)
 
     def _end(self, work: _Work, reply: Reply, now: float) -> None:
         self._works.remove(work)
         self._answer(work, reply, now)
-        gone = {*work.inputs, *(() if work.result is None else (work.result,))} - work.under_way
-        held = (digest for digest in sorted(gone) if self._context.is_held(digest))
+        self._forget({*work.inputs, *(() if work.result is None else (work.result,))}, work.under_way)
+
+    def _forget(self, blobs: set[Digest], under_way: set[Digest]) -> None:
+        """Remove the blobs; those that are ``under_way`` when they arrive."""
+        held = (digest for digest in sorted(blobs - under_way - self._parts.kept) if self._context.is_held(digest))
         self._outbox.emit(*(ForgetBlob(digest) for digest in held))
         if len(self._unwanted) < UNWANTED_MAX:
-            self._unwanted.update(dict.fromkeys(sorted(work.under_way)))
+            self._unwanted.update(dict.fromkeys(sorted(under_way)))
 
     def _answer(self, work: _Work, reply: Reply, now: float) -> None:
         asking, work.asking = work.asking, []
@@ -271,8 +296,6 @@ class RangesEnded(Struct):
     spoiled: frozenset[Digest] = frozenset()
     """Updates that cannot be counted."""
     reason: str = ""
-    is_ours: bool = True
-    """True if this site found the failure itself; False if another site reported it."""
     groups: tuple[Summand, ...] = ()
     """If ``ranges`` are the means of several groups: each with its weight."""
     owners: tuple[SiteId, ...] = ()
@@ -289,7 +312,7 @@ def groups_of(counted: Sequence[CountedUpdate]) -> list[tuple[CountedUpdate, ...
 
     A site's id decides its group, so that the other groups keep their means if one update drops out.
     """
-    count = min(isqrt(len(counted)), WORKS_MAX) if len(counted) > UPDATES_AT_ONE_SITE else 1
+    count = min(isqrt(len(counted)), GROUPS_MAX) if len(counted) > UPDATES_AT_ONE_SITE else 1
     groups: list[list[CountedUpdate]] = [[] for _ in range(count)]
     for update in counted:
         groups[int.from_bytes(update.site[:8], "big") % count].append(update)
@@ -312,7 +335,10 @@ class _Range:
     asked_at: float = 0.0
     again_at: float = NEVER
     result: Digest | None = None
-    state: Literal["open", "asked", "fetching", "here"] = "open"
+    reports: int = 0
+    """Times that another site has said that it cannot fetch or count some of the updates."""
+    state: Literal["open", "asked", "reported", "fetching", "here"] = "open"
+    """``reported``: it waits until this site has made the ranges that were reported before."""
 
     @property
     def summands(self) -> tuple[Summand, ...]:
@@ -339,6 +365,11 @@ class RangeCoordinator:
         self._range_worker, self._ended = range_worker, ended
         self._ranges: list[_Range] = []
         self._wanted: SumRange | None = None
+        self._round = 0
+        self._owners: dict[int, SiteId] = {}
+        """For each range of that round, the site that was last asked to fetch its parts."""
+        self._fetched_early: dict[tuple[int, SiteId], set[Digest]] = {}
+        """By range and site, the updates of which it has been told."""
         self._number = 0
         """Number of calls of ``begin`` and ``stop``: replies to earlier requests are ignored."""
 
@@ -356,16 +387,19 @@ class RangeCoordinator:
 
         ``is_alone``: this site makes every range itself.
         """
-        self.stop()
+        if self._wanted is not None:
+            self.stop()
+        self._number += 1  # ends the calls of ``fetch_early``, whose introductions stay
         # The same order everywhere, since it changes a sum of floats.
         counted = tuple(sorted(counted, key=lambda update: update.offer.update))
         parts = len(counted[0].offer.parts)
         self._wanted = SumRange(self._job.id, epoch, round_, base, 0, parts or 1, ())
         # This site comes last, as its link receives all results.
         if parts:
-            order = (*(() if is_alone else self._helpers(counted, round_)), self._me)
-            self._ranges = [_Range(part, counted, order) for part in range(parts)]
-            self._introductions.tell(counted, order[:parts])  # one call for all ranges
+            helpers = [] if is_alone else self._helpers(counted, round_)
+            self._share_out(round_, [*helpers, self._me], parts, most=parts)
+            self._ranges = [_Range(part, counted, self._order_of(part, helpers)) for part in range(parts)]
+            self._introductions.tell(counted, self._owners.values())  # one call for all ranges
         else:
             groups, alive = groups_of(counted), self._context.alive()
             for group in groups:
@@ -377,6 +411,55 @@ class RangeCoordinator:
             # A range that this site had made earlier may have ended the work already.
             if number == self._number:
                 self._assign(span, now)
+
+    def fetch_early(
+        self, round_: int, epoch: int, base: Digest, offered: Sequence[CountedUpdate], expected: int, now: float
+    ) -> None:
+        """Have the parts of the updates so far fetched, while the round waits for more, ``expected`` in all.
+
+        Only sites that have delivered get ranges, and only their share. ``begin`` gives away the rest.
+        """
+        parts, number = len(offered[0].offer.parts), self._number
+        offered = [update for update in offered if len(update.offer.parts) == parts]
+        sites = self._helpers(offered, round_) + ([self._me] if parts >= expected else [])
+        self._share_out(round_, sites, parts, most=max(1, parts // expected))
+        owners = dict(self._owners)
+
+        def call_owners(at: float) -> None:
+            for part, owner in owners.items() if number == self._number else ():
+                told = self._fetched_early.setdefault((part, owner), set())
+                summands = tuple(update.summand(part) for update in offered if update.offer.update not in told)
+                told.update(update.offer.update for update in offered)
+                wanted = SumRange(self._job.id, epoch, round_, base, part, parts, summands, is_early=True)
+                if summands and owner == self._me:
+                    self._range_worker.sum(self._me, wanted, lambda _reply, _now: None, at)
+                elif summands:
+                    self._outbox.ask(owner, wanted, SUM_TIMEOUT_S, lambda _reply, _now: None)
+
+        self._introductions.tell(offered, owners.values())
+        self._introductions.when_told(offered, call_owners, now)
+
+    def _share_out(self, round_: int, sites: Sequence[SiteId], parts: int, *, most: int) -> None:
+        """Give each range without an owner among ``sites`` to the first that has the fewest, up to ``most``."""
+        if round_ != self._round:
+            self._round, self._owners, self._fetched_early = round_, {}, {}
+        self._owners = {part: site for part, site in self._owners.items() if part < parts and site in sites}
+        loads = Counter(self._owners.values())
+        for part in range(parts):
+            if part in self._owners:
+                continue
+            site = min(sites, key=loads.__getitem__, default=None)
+            if site is None or loads[site] >= most:
+                return
+            self._owners[part] = site
+            loads[site] += 1
+
+    def _order_of(self, part: int, helpers: Sequence[SiteId]) -> tuple[SiteId, ...]:
+        """Return the range's owner, and then the sites that replace it: first those without a range."""
+        owner, owners = self._owners[part], set(self._owners.values())
+        turn = part % max(1, len(helpers))
+        others = sorted((*helpers[turn:], *helpers[:turn]), key=owners.__contains__)
+        return (owner, *(site for site in (*others, self._me) if site != owner))
 
     def _helpers(self, counted: Sequence[CountedUpdate], round_: int) -> list[SiteId]:
         """Return the other unmetered sites that have made these updates; each round starts with a different site."""
@@ -412,7 +495,7 @@ class RangeCoordinator:
                 what = "a group's mean" if one.part is None else f"range {one.part} of the mean"
                 self._fail(RangesEnded((), reason=f"no site makes {what}"), now)
                 return
-            site = one.order[((one.part or 0) + one.asks) % len(one.order)]
+            site = one.order[one.asks % len(one.order)]
             one.asks += 1
             if site == self._me or site in alive:
                 one.began_at = now
@@ -422,6 +505,8 @@ class RangeCoordinator:
     def _ask(self, one: _Range, site: SiteId, now: float, *, is_probe: bool = False) -> None:
         assert self._wanted is not None, "begun"
         one.site, one.state = site, "asked"
+        if one.part is not None:
+            self._owners[one.part] = site
         wanted = replace(self._wanted, part=one.part or 0, summands=one.summands, is_probe=is_probe)
         number, asks = self._number, (one.asks, one.joins)
 
@@ -450,6 +535,7 @@ class RangeCoordinator:
                 self._borrow(digest)
                 if self._context.is_held(digest):
                     one.state = "here"
+                    self._check_next_report(now)
                     self._end_if_all_here(now)
                 else:
                     one.state = "fetching"
@@ -458,12 +544,11 @@ class RangeCoordinator:
                 one.order, one.asks = (self._me,), 0  # that site may be cut off, or may lie
                 self._put_off(one, now)
             case RangeNotSummed(missing, spoiled, reason) if self._updates_of(one, missing, spoiled):
-                self._fail(
-                    RangesEnded(
-                        (), self._updates_of(one, missing), self._updates_of(one, spoiled), reason, site == self._me
-                    ),
-                    now,
-                )
+                unfetched = self._updates_of(one, missing)
+                if site == self._me:
+                    self._fail(RangesEnded((), unfetched, self._updates_of(one, spoiled), reason), now)
+                else:
+                    self._reported(one, site, unfetched, now)
             case None if (
                 now - one.asked_at >= SUM_TIMEOUT_S - TICK_S
                 and site in self._context.alive()
@@ -476,6 +561,25 @@ class RangeCoordinator:
                 self._ask(one, site, now)
             case _:
                 self._put_off(one, now)
+
+    def _reported(self, one: _Range, site: SiteId, missing: Collection[Digest], now: float) -> None:
+        """Handle another site's report of parts that it could not fetch or count."""
+        one.reports += 1
+        if missing and one.reports == 1:  # their sites may have missed or forgotten that it is allowed to
+            self._introductions.forget(missing, site)
+            one.joins += 1
+            self._ask(one, site, now)
+        else:
+            one.state, one.site = "reported", None
+            self._check_next_report(now)
+
+    def _check_next_report(self, now: float) -> None:
+        """Make a reported range here, one at a time: if an update is at fault, all owners report it."""
+        if any(span.reports and span.order == (self._me,) and span.state != "here" for span in self._ranges):
+            return
+        if one := next((span for span in self._ranges if span.state == "reported"), None):
+            one.order, one.asks = (self._me,), 0
+            self._assign(one, now)
 
     def _updates_of(self, one: _Range, *parts: tuple[Digest, ...]) -> frozenset[Digest]:
         """The updates to which these parts belong; unknown digests are ignored."""
@@ -521,8 +625,24 @@ class RangeCoordinator:
         """Ask other sites for the ranges of sites that are gone."""
         alive = self._context.alive()
         for span in tuple(self._ranges):
-            if span.state == "asked" and span.site != self._me and span.site not in alive:
+            if span.state in ("asked", "fetching") and span.site != self._me and span.site not in alive:
                 self._put_off(span, now)
+
+    def drop_offline(self, now: float) -> None:
+        """End the work if a range that is not made yet needs the update of a site that is gone.
+
+        Its owner would notice that only when its fetch has timed out.
+        """
+        alive, is_held = self._context.alive(), self._context.is_held
+        missing = frozenset(
+            update.offer.update
+            for span in self._ranges
+            if span.state not in ("fetching", "here")
+            for update in span.counted
+            if update.site not in alive and not (span.site == self._me and is_held(update.summand(span.part).part))
+        )
+        if missing:
+            self._fail(RangesEnded((), missing, reason="sites have gone offline"), now)
 
     def woke(self, now: float) -> None:
         """Ask again what is due."""

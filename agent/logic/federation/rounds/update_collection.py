@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import islice
+from statistics import median
 from typing import Literal
 
 from agent.foundation.backoff import Backoff
@@ -28,8 +29,10 @@ from agent.logic.federation.rounds.deadline import (
     WAIT_S_MAX,
     SitePaces,
     TrainingProgress,
+    ends_together,
     patience_s,
     timeout_s,
+    worthwhile_wait_s,
 )
 from agent.logic.federation.rounds.sampling import RoundSample
 from agent.logic.federation.rounds.sharded_averaging import UPDATES_AT_ONE_SITE
@@ -165,6 +168,7 @@ class Cohort:
         self.training_progress = TrainingProgress(env.job.round_timeout_s)
         self.opened_at = 0.0
         self._arrived_s: list[float] = []
+        self._arrived_at: list[float] = []
         self._refetch: dict[SiteId, float] = {}
         self._has_doubted = False
         self._unanswered: set[SiteId] = set()
@@ -183,7 +187,7 @@ class Cohort:
         """A round begins."""
         self._seats = RoundSample(self._job, round_) if self._job.sites_per_round else None
         self._spare, self._invited, self.without_samples = {}, [], set()
-        self.entries, self._arrived_s, self.opened_at = {}, [], now
+        self.entries, self._arrived_s, self._arrived_at, self.opened_at = {}, [], [], now
         self._comparison, self.pool = DataComparison(), CountsPool()
         self._refetch.clear()
         self.training_progress.open()
@@ -627,6 +631,7 @@ class Cohort:
                 work = entry.offer and entry.offer.work
                 took_s = max(0.0, took_s - (work.seconds if work else self._job.round_seconds))
             self._arrived_s.append(took_s)
+            self._arrived_at.append(now)
             self._paces.arrived(place, took_s)
         self._outbox.emit(Progressed())
         self._doubt_the_last()
@@ -665,6 +670,15 @@ class Cohort:
         close_at = self.opened_at + last_s + min(wait_s, longest_s) + self._job.round_seconds * (1 + TIMED_SLACK)
         return CohortStatus(tuple(sorted(fetched)), open_, close_at, link_s)
 
+    def waits_until(self, status: CohortStatus, last: Contributions | None) -> float:
+        """Return when the round after ``last`` goes on without a minority, if the job ``ends_together``."""
+        here = len(status.fetched)
+        if not ends_together(self._job) or len(status.open) >= here or not self._arrived_at:
+            return NEVER
+        if any(self.entries[place].state == "offered" for place in status.open):
+            return NEVER  # its work is done, and only has to travel
+        return median(self._arrived_at) + worthwhile_wait_s(self._job, self._arrived_s, status.open, here, last)
+
     def _is_idle(self, place: SiteId) -> bool:
         return place in self.without_samples and self.entries[place].offer is None
 
@@ -690,7 +704,12 @@ class Cohort:
         return self._is_in_time(open_s) and not all(map(self._paces.is_given_up, slow))
 
     def awaits_slower_sites(self, status: CohortStatus, now: float) -> bool:
-        """Whether an overdue round goes on waiting, because it is a long one and a site still makes progress."""
+        """Whether an overdue round goes on waiting, because it is a long one and a site still makes progress.
+
+        If the job ``ends_together``, it also waits for a majority, which may have had to fetch the parameters first.
+        """
+        if ends_together(self._job) and len(status.open) > len(status.fetched):
+            return self._is_in_time(now - self.opened_at)
         is_long = timeout_s(self._job, self._fastest_s) > self._job.round_timeout_s
         awaited = [place for place in status.open if not self._paces.is_given_up(place)]
         open_s = now - self.opened_at

@@ -145,7 +145,7 @@ def test_ranges_reach_the_job() -> None:
     assert BODIES.unpack(BODIES.pack(job)) == job
     with pytest.raises(UsageError) as caught:
         parse_job_spec({**LEAST, "ranges": 0})
-    assert "ranges is 0; it must be from 1 to 64" in caught.value.why
+    assert "ranges is 0; it must be from 1 to 256" in caught.value.why
 
 
 def test_adam_and_yogi_have_a_rate_of_their_own_unless_the_job_names_one() -> None:

@@ -464,12 +464,10 @@ class SumCollection(SumCollector):
             self._outbox.emit(JoinMasked(token, self._job, self._cohort.round, ended.ranges))
         elif ended.missing or ended.spoiled:
             self._stop_work()
-            if ended.is_ours:
-                self._refuse(ended.spoiled, ended.reason)
-                for member in self._sites.values():
-                    if member.state == "done" and member.vector and member.vector.envelope in ended.missing:
-                        self._put_off(member, "its masked update could not be fetched", now)
-            self._is_alone = True  # the site that reported the failure may be cut off, or may lie
+            self._refuse(ended.spoiled, ended.reason)
+            for member in self._sites.values():
+                if member.state == "done" and member.vector and member.vector.envelope in ended.missing:
+                    self._put_off(member, "its masked update could not be fetched", now)
             self._again_at = now + RETRY.first_s
         else:
             self._failed(ended.reason, now)

@@ -139,8 +139,8 @@ def test_what_cannot_be_had_or_counted_is_named() -> None:
     assert site.replies == [], "the other may be missing, too"
     site.serve(parts_of("bert")[0])
     assert site.replies == [RangeNotSummed((parts_of("anna")[0],), (), "parts of updates could not be fetched")]
-    assert site.forgotten() == {parts_of("bert")[0]}
-    site.ask(wanted(0))
+    assert site.forgotten() == set()
+    assert site.ask(wanted(0)) == [parts_of("anna")[0]], "the other has stayed"
     site.serve(parts_of("anna")[0], parts_of("bert")[0])
     token = site.work().token
     site.range_worker.work_failed(token, "not finite", (parts_of("anna")[0],), 2.0)
@@ -262,6 +262,17 @@ class Aggregator:
         self.now = now
         self.outbox.replied(self.calls[part].call, reply, now)
 
+    def fail_here(self, part: int, name: str, *, is_missing: bool = True) -> None:
+        """Let this site's own work on a range fail, because of the update of ``name``."""
+        for blob in (parts_of(other)[part] for other in ("anna", "bert")):
+            if is_missing and blob == parts_of(name)[part]:
+                self.range_worker.blob_missing(blob, 1.0)
+            else:
+                self.around.held.add(blob)
+                self.range_worker.blob_arrived(blob, 1.0)
+        for work in () if is_missing else of(self.outbox.take(), AggregateRange):
+            self.range_worker.work_failed(work.token, "not finite", (parts_of(name)[part],), 1.0)
+
     def arrive(self, blob: Digest) -> None:
         self.around.held.add(blob)
         self.sharing.blob_arrived(blob, 1.0)
@@ -289,7 +300,7 @@ def test_each_range_is_made_by_another_site_and_all_come_here() -> None:
     (work,) = of(bench.outbox.take(), AggregateRange)
     bench.around.held.add(digest("r2"))
     bench.range_worker.work_done(work.token, digest("r2"), 1.0)
-    assert bench.ended == [RangesEnded((digest("r0"), digest("r1"), digest("r2")))]
+    assert bench.ended == [RangesEnded((digest("r0"), digest("r1"), digest("r2")), owners=(first, second, ME))]
 
 
 def test_a_helper_is_asked_only_when_the_sites_know_that_it_may_fetch_their_updates() -> None:
@@ -365,15 +376,14 @@ def test_updates_that_cannot_be_had_or_counted_end_it_with_their_names() -> None
     for is_missing in (True, False):
         bench = Aggregator()
         bench.begin()
-        part = (parts_of("anna")[0],)
-        reply = RangeNotSummed(part, (), "x") if is_missing else RangeNotSummed((), part, "x")
-        bench.answer(0, reply)
+        bench.fail_here(2, "anna", is_missing=is_missing)
         update = frozenset({offer("anna").update})
         none = frozenset[Digest]()
-        assert bench.ended == [
-            RangesEnded((), update if is_missing else none, none if is_missing else update, "x", False)
+        assert [(ended.ranges, ended.missing, ended.spoiled) for ended in bench.ended] == [
+            ((), update if is_missing else none, none if is_missing else update)
         ]
         assert bench.sharing.wake_at() == NEVER
+        bench.outbox.take()
         bench.answer(1, RangeSummed(digest("r1")))
         assert of(bench.outbox.take(), FetchBlob) == [], "nothing more is wanted"
 

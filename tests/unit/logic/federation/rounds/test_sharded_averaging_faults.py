@@ -154,7 +154,7 @@ def test_ranges_that_came_for_a_list_that_was_given_up_go() -> None:
     bench.answer(0, RangeSummed(digest("r0")))
     bench.arrive(digest("r0"))
     bench.outbox.take()
-    bench.answer(1, RangeNotSummed((parts_of("anna")[1],), (), "x"))
+    bench.fail_here(2, "anna")
     assert bench.ended
     assert bench.borrowed == [digest("r0")], "it goes with the round"
 
