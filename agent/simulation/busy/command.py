@@ -9,15 +9,12 @@ from agent.simulation.busy.setting import Setting
 from agent.simulation.busy.world import BusyWorld, Measured
 from agent.wire.catalog_documents import RANGES_MAX
 
-OWNERS_SHARE = 0.8
-"""With fewer ranges than sites, none has to make two although some sites are away."""
-
 
 def setting_for(sites: int, *, is_plain: bool = False) -> Setting:
     """Return the setting with all means against slow links, or with none."""
     if is_plain:
         return Setting(sites=sites, bits=32, ranges=1, overlap=0.0)
-    return Setting(sites=sites, ranges=min(RANGES_MAX, round(OWNERS_SHARE * sites)))
+    return Setting(sites=sites, ranges=min(RANGES_MAX, sites))
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -26,7 +23,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument("--runs", type=int, default=3, help="how many seeds, from the first on")
     parser.add_argument("--sites", type=int, default=20)
     parser.add_argument("--rounds", type=int, default=10, help="rounds to measure")
-    parser.add_argument("--ranges", type=int, help="as in a job file; by default four for five sites")
+    parser.add_argument("--ranges", type=int, help="as in a job file; by default one for each site")
     parser.add_argument("--mbit", type=float, default=1000.0, help="Mbit/s of each site's link")
     parser.add_argument("--lost", type=float, default=0.02, help="share of the sites that is lost in each round")
     parser.add_argument("--plain", action="store_true", help="whole float32 files, and no overlap")

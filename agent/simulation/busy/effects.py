@@ -7,7 +7,7 @@ from typing import Final
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.events import Work
-from agent.simulation.busy.setting import BYTES_PER_PARAMETER, Setting
+from agent.simulation.busy.setting import Setting
 from agent.simulation.busy.trainers import TimedTrainers
 from agent.simulation.busy.transfers import Transfers
 from agent.simulation.job_site import FleetAccess, JobSite
@@ -33,14 +33,12 @@ class TimedEffects(SimulatedEffects):
     def size(self, digest: Digest) -> float:
         """Return the bytes of the real blob."""
         data, setting = self._fleet.evidence.blobs[digest], self._setting
-        whole_bytes = BYTES_PER_PARAMETER[32] * setting.parameters
-        update_bytes = BYTES_PER_PARAMETER[setting.bits] * setting.parameters
         if data.startswith(PARAMETERS):
-            return whole_bytes
+            return setting.model_bytes
         if data.startswith(RANGE):
-            return whole_bytes / setting.ranges
+            return setting.model_bytes / setting.ranges
         if data.startswith((b"update\0", PART, RESULT)):
-            return update_bytes / setting.ranges
+            return setting.update_bytes / setting.ranges
         return len(data)
 
     def fetch(self, site: JobSite, digest: Digest, sources: Sequence[SiteId]) -> None:

@@ -1,12 +1,10 @@
 """What a run simulates: the job, its sites and their links."""
 
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Literal
 
+from agent.logic.federation.planning.round_estimate import SHARE_OF_BITS, VALUE_BYTES
 from agent.simulation.busy.machine_speeds import MachineSpeeds
-
-BYTES_PER_PARAMETER: Final = {32: 4.0, 8: 4 * 0.254, 4: 4 * 0.129}
-"""By bits; quantized values come with the scales of their blocks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,9 +24,19 @@ class Setting:
     """Least and greatest time until a lost site comes back, or a new one takes its place."""
     bits: Literal[32, 8, 4] = 4
     """``update_bits`` and ``result_bits``."""
-    ranges: int = 16
+    ranges: int = 20
     overlap: float = 0.2
     speeds: MachineSpeeds = field(default_factory=MachineSpeeds)
+
+    @property
+    def model_bytes(self) -> float:
+        """The size of the parameters in float32."""
+        return VALUE_BYTES * self.parameters
+
+    @property
+    def update_bytes(self) -> float:
+        """The size of a whole update, or of a whole small result."""
+        return SHARE_OF_BITS[self.bits] * self.model_bytes
 
     def scaled_s(self, seconds: float) -> float:
         """Return how long the work takes that takes ``seconds`` for a billion parameters."""

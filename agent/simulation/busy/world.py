@@ -17,14 +17,15 @@ from random import Random
 from statistics import median
 from typing import Final, cast
 
+from agent.foundation.ids import JobId
 from agent.logic.federation.rounds.deadline import ROUND_TIMEOUT_S
 from agent.logic.federation.state import events as job_events
 from agent.logic.membership.settings import Settings
 from agent.simulation.busy.effects import TimedEffects
-from agent.simulation.busy.setting import BYTES_PER_PARAMETER, Setting
+from agent.simulation.busy.setting import Setting
 from agent.simulation.job_checks import contents, violations
 from agent.simulation.job_fleet import Fleet, JobsUnderTest
-from agent.simulation.job_site import JobScenario, JobSite, SharedData
+from agent.simulation.job_site import JOB, JobScenario, JobSite, SharedData
 from agent.simulation.job_site_effects import SimulatedEffects
 
 WARM_UP_ROUNDS: Final = 2
@@ -95,6 +96,12 @@ class BusyWorld(Fleet):
                 if len(self._commits) == 1:
                     self._plan_losses()
         return self._measure()
+
+    def feed(self, site: JobSite, event: job_events.JobEvent, job: JobId = JOB) -> None:
+        """Tell the real size of what was made: by that, the aggregator decides whether sites pass it on."""
+        if isinstance(event, job_events.WorkDone):
+            event = replace(event, bytes=round(self._timed.size(event.digest)))
+        super().feed(site, event, job)
 
     # --- losses ----------------------------------------------------------------------------------
     def _plan_losses(self) -> None:
@@ -167,7 +174,7 @@ class BusyWorld(Fleet):
             counted_s += seconds if update in counted and last_boot[update] == stretch.boot_epoch else 0.0
         up_s = sum(measured_s(life.began_at, life.ended_at) for life in self._lives.values())
         ready_s = sum(measured_s(at, self._lives[process].ended_at) for process, at in first_step_at.items())
-        model_bytes = BYTES_PER_PARAMETER[32] * self._setting.parameters
+        model_bytes = self._setting.model_bytes
         sent = [list((after - before).values()) for (_, before), (_, after) in pairwise(commits)]
         return Measured(
             busy=busy_s / up_s,
