@@ -22,7 +22,7 @@ from report import Row, publish, row
 from agent.simulation.busy.command import setting_for
 from agent.simulation.busy.world import BusyWorld, Measured
 
-ROUNDS = {20: 20, 200: 6}
+ROUNDS = {20: 20, 200: 5}
 """By the number of sites; at 200, each round takes about half a minute to simulate."""
 GOAL_PERCENT = 95.0
 FIGURES = (

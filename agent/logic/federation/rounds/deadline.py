@@ -42,6 +42,8 @@ OWN_FACTOR = 1.5
 """Factor on the time that the site itself took for an earlier round."""
 TIMED_SLACK = 0.1
 """Share of ``round_seconds`` by which a site may begin late, and still train for the whole time (``round_length``)."""
+OVERLAP_WAITED = 0.25
+"""Share of a job's ``overlap`` that may go into waiting: the others train on, and the exchange has the rest."""
 
 ASK_BEFORE_S = 1.0
 """Late sites are asked this long before the deadline, so that answers over slow links arrive in time."""
@@ -99,10 +101,10 @@ def worthwhile_wait_s(
     """How long after the median arrival the ``late`` sites are waited for, in a job that ``ends_together``.
 
     Each of them would bring a round's work, and each of the ``here`` sites may lose the time of the wait. A site whose
-    round was not shortened may also use its ``TIMED_SLACK``. ``last`` is the record of the round before.
+    round was not shortened always gets ``OVERLAP_WAITED``. ``last`` is the record of the round before.
     """
     has_whole_round = any(not head_start_s(job, site, last) for site in late)
-    slack_s = TIMED_SLACK * job.round_seconds if has_whole_round else 0.0
+    slack_s = OVERLAP_WAITED * job.overlap * job.round_seconds if has_whole_round else 0.0
     return max(job.round_seconds * len(late) / here, slack_s + patience_s(arrived_s))
 
 

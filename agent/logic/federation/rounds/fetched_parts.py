@@ -20,6 +20,11 @@ KEPT_MAX: Final = 2 * MEMBERS_MAX
 """Two ranges of the largest round. Further parts stay only while a range needs them."""
 
 
+def fetches_max(wanted: SumRange) -> int:
+    """Return how many parts are fetched at a time. Small ones spend most of their time in round trips."""
+    return max(FETCHES_MAX, wanted.parts // FETCHES_MAX)
+
+
 def in_fetching_order(wanted: SumRange) -> Sequence[Summand]:
     """Return the summands, beginning at another one for each range: otherwise all owners ask the same sites at once."""
     first = len(wanted.summands) * wanted.part // wanted.parts
@@ -34,6 +39,7 @@ class FetchedParts:
         self.kept: set[Digest] = set()
         self._to_fetch: deque[Summand] = deque()
         self._under_way: set[Digest] = set()
+        self._fetches_max = FETCHES_MAX
 
     def keep(self, parts: Iterable[Digest]) -> None:
         """Keep parts that a range has fetched."""
@@ -43,6 +49,7 @@ class FetchedParts:
     def fetch_early(self, wanted: SumRange) -> None:
         """Fetch these parts, a few at a time. One that is missing is tried again when its range is asked for."""
         if len(self.kept) < KEPT_MAX:
+            self._fetches_max = fetches_max(wanted)
             self._to_fetch.extend(summand for summand in in_fetching_order(wanted) if summand.part not in self.kept)
             self.kept.update(summand.part for summand in wanted.summands)
             self._go_on()
@@ -57,7 +64,7 @@ class FetchedParts:
         self._go_on()
 
     def _go_on(self) -> None:
-        while self._to_fetch and len(self._under_way) < FETCHES_MAX:
+        while self._to_fetch and len(self._under_way) < self._fetches_max:
             summand = self._to_fetch.popleft()
             if not self._context.is_held(summand.part):
                 self._under_way.add(summand.part)

@@ -32,7 +32,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.aggregator_watch import ENDED_HERE
-from agent.logic.federation.rounds.fetched_parts import FETCHES_MAX, FetchedParts, in_fetching_order
+from agent.logic.federation.rounds.fetched_parts import FETCHES_MAX, FetchedParts, fetches_max, in_fetching_order
 from agent.logic.federation.rounds.helper_introductions import HelperIntroductions
 from agent.logic.federation.rounds.update_weighting import CountedUpdate
 from agent.logic.federation.state.effect_queue import SOURCES_MAX, JobEnv
@@ -169,7 +169,7 @@ class RangeWorker:
         self._go_on(work, now)
 
     def _go_on(self, work: _Work, now: float) -> None:
-        while work.to_fetch and len(work.under_way) < FETCHES_MAX:
+        while work.to_fetch and len(work.under_way) < fetches_max(work.wanted):
             digest, sites = work.to_fetch.popleft()
             work.under_way.add(digest)
             self._unwanted.pop(digest, None)

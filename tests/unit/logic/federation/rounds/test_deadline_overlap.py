@@ -25,5 +25,5 @@ def test_few_sites_wait_longer_for_one_than_many_do() -> None:
     assert worthwhile_wait_s(TIMED, [0.0] * 199, [BERT], 199, LAST) == SLACK_S
 
 
-def test_a_site_with_a_whole_round_may_use_its_slack() -> None:
-    assert worthwhile_wait_s(TIMED, [0.0] * 199, [ANNA, BERT], 199, LAST) == 30.0 + SLACK_S
+def test_a_site_with_a_whole_round_gets_a_part_of_the_overlap() -> None:
+    assert worthwhile_wait_s(TIMED, [0.0] * 199, [ANNA, BERT], 199, LAST) == 15.0 + SLACK_S

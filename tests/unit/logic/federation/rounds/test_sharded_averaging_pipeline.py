@@ -52,6 +52,11 @@ def test_few_parts_are_fetched_early_at_a_time() -> None:
     assert [effect.digest for effect in of(site.outbox.take(), FetchBlob)] == [MANY[FETCHES_MAX].part]
 
 
+def test_of_many_small_parts_more_are_fetched_at_a_time() -> None:
+    for is_early in (False, True):
+        assert len(Site().ask(SumRange(JOB, 1, 1, digest("p0"), 0, 160, MANY, is_early=is_early))) == 20
+
+
 def test_an_owner_that_gets_one_small_part_after_the_other_is_not_taken_to_hang() -> None:
     site, message = Site(), SumRange(JOB, 1, 1, digest("p0"), 0, PARTS, MANY)
     site.ask(message)
