@@ -85,6 +85,8 @@ def test_a_death_at_any_step_costs_no_full_fetch_and_no_other_sites_training(nam
         rounds = world.checked_rounds()
         assert world.sites[victim].is_gone or world.sites[victim].boot_epoch > 1
         assert not world.full_fetches(), step
+        counted = {world.index[entry.site] for entry in rounds[ROUND - 1].entries}
+        assert counted | {victim} == {site.index for site in world.sites}, step
         attempts = Counter((site, train.round) for site, train in world.attempts if site != victim)
         assert set(attempts.values()) == {1}, step
         dropped = set(world.evidence.begun_early) - set(world.evidence.taken_over)

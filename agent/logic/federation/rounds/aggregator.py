@@ -218,6 +218,7 @@ class Aggregator:
             env, parts.evaluator.row_counter, parts.history.content, self._rested, self._cohort_min
         )
         self.epoch = value.epoch
+        self._inherited_round = value.round + 1 if value.epoch > 1 and not value.is_between_rounds else 0
         self.phase: Phase = "collecting"
         self._waiting_for = ""
         self.left_out: tuple[LeftOut, ...] = ()
@@ -379,7 +380,8 @@ class Aggregator:
     def _collect_round(self, now: float) -> None:
         self.phase = "collecting"
         self._stalled_round.reset()
-        self._cohort.open(now, self._value.round + 1)
+        round_ = self._value.round + 1
+        self._cohort.open(now, round_, is_inherited=round_ == self._inherited_round)
         if self._leasing is not None:
             self._leasing.open(self._value, now)
             self._leasing.reported(self._me, self._leases_in_use(self.epoch, self._value.round + 1))

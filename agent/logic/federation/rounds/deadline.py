@@ -30,6 +30,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state.job_register_transitions import Contributions
 from agent.logic.training.trainer_messages import SILENCE_S_MIN
 from agent.wire.catalog_documents import Job
+from agent.wire.mesh_calls import Offer
 
 SPREADS = 6.0
 """Spreads to wait: four standard deviations if arrivals were normally distributed. A later site has some other
@@ -38,6 +39,8 @@ SPREAD_LEAST = 1.0
 """Lowest spread, as a share of the median: two sites that deliver together tell little about a third."""
 SLACK_S = 2.0
 """Time to repeat one lost offer, and to transfer an update."""
+TAKEOVER_S = 4.0
+"""Time that a site may need to learn of a new aggregator, and to offer its update again."""
 OWN_FACTOR = 1.5
 """Factor on the time that the site itself took for an earlier round."""
 TIMED_SLACK = 0.1
@@ -88,6 +91,15 @@ def patience_s(arrived_s: Sequence[float], own_s: Iterable[float] = ()) -> float
     spread = median(abs(seconds - middle) for seconds in arrived_s)
     common_s = middle + max(SPREADS * spread, SPREAD_LEAST * middle) + SLACK_S
     return max([common_s, *own])
+
+
+def inherited_arrival_s(job: Job, took_s: float, offer: Offer) -> float:
+    """Return the time that an update stands for in a round that the aggregator has taken over.
+
+    Finished updates come at once then, which says nothing about how long the others need.
+    """
+    trained_s = 0.0 if job.round_seconds else dict(offer.metrics).get("train_s", 0.0)
+    return max(took_s, TAKEOVER_S, min(trained_s, WAIT_S_MAX))
 
 
 def ends_together(job: Job) -> bool:

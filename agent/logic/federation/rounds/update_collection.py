@@ -30,6 +30,7 @@ from agent.logic.federation.rounds.deadline import (
     SitePaces,
     TrainingProgress,
     ends_together,
+    inherited_arrival_s,
     patience_s,
     timeout_s,
     worthwhile_wait_s,
@@ -170,7 +171,7 @@ class Cohort:
         self._arrived_s: list[float] = []
         self._arrived_at: list[float] = []
         self._refetch: dict[SiteId, float] = {}
-        self._has_doubted = False
+        self._has_doubted = self._is_inherited = False
         self._unanswered: set[SiteId] = set()
         """Sites whose last invitation was not answered."""
         self._declined: dict[SiteId, CohortMember] = {}
@@ -183,8 +184,9 @@ class Cohort:
         self.without_samples: set[SiteId] = set()
         """Sites for which no samples of the job's shared dataset are left; the round does not wait for them."""
 
-    def open(self, now: float, round_: int = 0) -> None:
-        """A round begins."""
+    def open(self, now: float, round_: int = 0, *, is_inherited: bool = False) -> None:
+        """A round begins; ``is_inherited``: its sites may have begun it under an earlier aggregator."""
+        self._is_inherited = is_inherited
         self._seats = RoundSample(self._job, round_) if self._job.sites_per_round else None
         self._spare, self._invited, self.without_samples = {}, [], set()
         self.entries, self._arrived_s, self._arrived_at, self.opened_at = {}, [], [], now
@@ -630,9 +632,11 @@ class Cohort:
             if self._job.round_seconds:  # only the time around the training tells how long to wait for others
                 work = entry.offer and entry.offer.work
                 took_s = max(0.0, took_s - (work.seconds if work else self._job.round_seconds))
+            self._paces.arrived(place, took_s)
+            if self._is_inherited and entry.offer is not None:
+                took_s = inherited_arrival_s(self._job, took_s, entry.offer)
             self._arrived_s.append(took_s)
             self._arrived_at.append(now)
-            self._paces.arrived(place, took_s)
         self._outbox.emit(Progressed())
         self._doubt_the_last()
 
