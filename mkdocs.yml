@@ -131,6 +131,7 @@ nav:
           - train/quality.md
           - train/standing-jobs.md
           - train/large-jobs.md
+          - train/slow-links.md
           - train/several-gpus.md
           - train/language-models.md
           - train/fine-tuning.md
