@@ -30,7 +30,7 @@ from agent.cli.jobs.training_formatting import (
     least_busy_first,
     open_round_in_words,
     print_sites,
-    rates_in_words,
+    site_in_words,
     rounds_done,
     training_in_words,
 )
@@ -585,9 +585,11 @@ def _figures(change: WatchedJob) -> list[str]:
         return []
     lines, sites = [f"    {'  '.join(phrases)}"], least_busy_first(change.training.sites)
     if len(sites) > 1:
-        lines += [f"      {clean(site.name)}  {'  '.join(rates_in_words(site))}" for site in sites[:SITES_WATCHED]]
+        lines += [f"      {clean(site.name)}  {'  '.join(site_in_words(site))}" for site in sites[:SITES_WATCHED]]
     if len(sites) > SITES_WATCHED:
         lines.append(f"      ... {len(sites) - SITES_WATCHED} more sites, which train at least as much of the time")
+    if change.training.hint:
+        lines.append(f"    hint: {clean(change.training.hint)}")
     return lines
 
 

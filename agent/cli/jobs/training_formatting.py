@@ -17,6 +17,16 @@ TITLES = {
     "training_share": "time training",
 }
 """The columns of ``atoll job show``, by the names of ``named_figures``."""
+ACTIVITIES = {
+    "evaluating": "evaluating",
+    "parameters": "loading and writing",
+    "data": "waiting for data",
+    "result": "waiting for the result",
+    "other": "other",
+}
+"""The keys of ``TimeShares`` in words."""
+SHARE_MIN = 0.005
+"""A line leaves out a smaller share, which would be 0%."""
 
 
 def named_figures(figures: Rates | None) -> dict[str, float]:
@@ -70,6 +80,13 @@ def rates_in_words(rates: Rates) -> list[str]:
     return phrases
 
 
+def site_in_words(site: SiteFigures) -> list[str]:
+    """As ``rates_in_words``, and where the rest of the site's time goes."""
+    shares = site.time_shares or {}
+    rest = [f"{words} {shares[key]:.0%}" for key, words in ACTIVITIES.items() if shares.get(key, 0.0) >= SHARE_MIN]
+    return rates_in_words(site) + ([f"({', '.join(rest)})"] if rest else [])
+
+
 def rounds_done(job: JobRow | JobSummary) -> str:
     """Return the job's rounds as ``3/10``; a job that sets only epochs has no total."""
     return f"{job.round}" if job.epochs and job.rounds == ROUNDS_MAX else f"{job.round}/{job.rounds}"
@@ -116,16 +133,32 @@ def least_busy_first(sites: Sequence[SiteFigures]) -> list[SiteFigures]:
 
 
 def print_sites(training: Training | None) -> None:
-    """Print each site's figures in the last rounds."""
-    sites = least_busy_first(training.sites) if training else []
-    if not sites:
+    """Print each site's figures in the last rounds, and where its time goes."""
+    if training is None or not (sites := least_busy_first(training.sites)):
         return
-    half, omitted = SITES_LISTED // 2, len(sites) - SITES_LISTED
+    has_time_shares = any(site.time_shares for site in sites)
     names = [name for name in TITLES if name in figure_names(sites)]
-    rows = [(site.name, *(cell(site, name) for name in names)) for site in sites]
+    if has_time_shares:
+        names.remove("training_share")
+    if names:
+        rows = [(site.name, *(cell(site, name) for name in names)) for site in sites]
+        _print_first_and_last(("site, in the last rounds", *(TITLES[name] for name in names)), rows)
+    if has_time_shares:
+        rows = [(site.name, cell(site, "training_share"), *_time_cells(site)) for site in sites]
+        _print_first_and_last(("time of site", "training", *ACTIVITIES.values()), rows)
+    if training.hint:
+        print(f"hint: {clean(training.hint)}")
+
+
+def _time_cells(site: SiteFigures) -> list[str]:
+    return [f"{site.time_shares[key]:.0%}" if site.time_shares else number(None) for key in ACTIVITIES]
+
+
+def _print_first_and_last(titles: tuple[str, ...], rows: list[tuple[str, ...]]) -> None:
+    half, omitted = SITES_LISTED // 2, len(rows) - SITES_LISTED
     if omitted > 0:
-        rows[half:-half] = [(f"({omitted} more, see --json)", *["..."] * len(names))]
-    print_table(("site, in the last rounds", *(TITLES[name] for name in names)), rows, nothing="")
+        rows = [*rows[:half], (f"({omitted} more, see --json)", *["..."] * (len(titles) - 1)), *rows[-half:]]
+    print_table(titles, rows, nothing="")
 
 
 def format_exchange_note(note: str) -> list[str]:

@@ -46,6 +46,7 @@ GAUGES = {
     "remaining_seconds": "Estimated time until the last round ends.",
     "site_work_per_second": "Tokens or samples a second of a site while it trains.",
     "site_training_ratio": "Share of its last rounds' time in which a site trained.",
+    "site_time_ratio": "Share of its last rounds' time that a site spent on an activity other than training.",
 }
 """The jobs' metrics in ``/metrics``, without their prefix."""
 

@@ -72,6 +72,8 @@ def _samples(site: Site, machine: JobMachine, training: Training | None, now: fl
         name = f',site="{_escaped(row.name)}"'
         yield "site_work_per_second", f'{name},unit="{row.unit}"', row.per_s
         yield "site_training_ratio", name, row.training_share
+        for activity, share in (row.time_shares or {}).items():
+            yield "site_time_ratio", f'{name},activity="{activity}"', share
 
 
 def _escaped(text: str) -> str:

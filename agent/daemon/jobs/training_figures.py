@@ -2,15 +2,18 @@
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import asdict
 from statistics import median
 
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.planning.waiting_hint import hint_on_waiting
 from agent.logic.federation.state.job_register_transitions import Contributions, blob_digest
 from agent.logic.federation.training_pace import (
+    Pace,
     RoundWork,
     SitePace,
     lengths_s,
@@ -19,7 +22,7 @@ from agent.logic.federation.training_pace import (
     recent_rounds,
     recent_work,
 )
-from agent.wire.answers.jobs import Curves, JobCurves, Rates, RoundFigures, RoundRow, SiteFigures, Training
+from agent.wire.answers.jobs import Curves, JobCurves, Rates, RoundFigures, RoundRow, SiteFigures, TimeShares, Training
 from agent.wire.messagepack_codec import unpack
 
 UPDATES_KEPT = 50_000
@@ -97,42 +100,49 @@ class TrainingFigures:
 
     def _by_round(self, rounds: Sequence[RoundWork]) -> dict[int, RoundFigures]:
         took_s = lengths_s(rounds)
-        return {work.round: self._figures([work], took_s) for work in rounds}
+        return {work.round: self._figures(measure([work], took_s), work) for work in rounds}
 
     def _training(self, machine: JobMachine, rounds: list[RoundWork], of_region: list[RoundWork]) -> Training | None:
         if not rounds:
             return None
-        training = Training.merge(self._figures(rounds, lengths_s(rounds)))
-        training.sites += self._sites(measure(of_region, lengths_s(of_region)).sites)
+        pace, region_sites = measure(rounds, lengths_s(rounds)), measure(of_region, lengths_s(of_region)).sites
+        training = Training.merge(self._figures(pace, rounds[-1]))
+        training.sites = [*self._sites_with_time_shares(pace.sites), *self._sites_with_time_shares(region_sites)]
+        training.hint = hint_on_waiting(machine.job, region_sites or pace.sites)
         final = machine.value.final if machine.value else None
         training.held_out_loss = dict(final.all_metrics).get("loss") if final else rounds[-1].held_out_loss
         return training
 
-    def _figures(self, rounds: Sequence[RoundWork], took_s: dict[int, float]) -> RoundFigures:
-        pace = measure(rounds, took_s)
+    def _figures(self, pace: Pace, last: RoundWork) -> RoundFigures:
         return RoundFigures(
             train_loss=pace.train_loss,
             unit=pace.unit,
             per_s=pace.per_s,
             training_share=pace.training_share,
             round_s=pace.round_s,
-            step=rounds[-1].step,
-            epochs_done=rounds[-1].passes,
-            sites=self._sites(pace.sites),
+            step=last.step,
+            epochs_done=last.passes,
+            sites=[*map(self._site, sorted(pace.sites, key=self._name_of))],
         )
 
-    def _sites(self, sites: Iterable[SitePace]) -> list[SiteFigures]:
-        rows = (
-            SiteFigures(
-                name=f"region {site.region}" if site.region else self._name(site.site),
-                train_loss=site.train_loss,
-                unit=site.unit,
-                per_s=site.per_s,
-                training_share=site.training_share,
-            )
-            for site in sites
+    def _sites_with_time_shares(self, sites: Iterable[SitePace]) -> Iterator[SiteFigures]:
+        """Single rounds go without them, because an answer may have thousands of rounds."""
+        for site in sorted(sites, key=self._name_of):
+            row = self._site(site)
+            row.time_shares = TimeShares(**asdict(site.time_shares)) if site.time_shares else None
+            yield row
+
+    def _site(self, site: SitePace) -> SiteFigures:
+        return SiteFigures(
+            name=self._name_of(site),
+            train_loss=site.train_loss,
+            unit=site.unit,
+            per_s=site.per_s,
+            training_share=site.training_share,
         )
-        return sorted(rows, key=lambda row: row.name)
+
+    def _name_of(self, site: SitePace) -> str:
+        return f"region {site.region}" if site.region else self._name(site.site)
 
     async def _read(self, machine: JobMachine, numbers: Iterable[int]) -> list[RoundWork]:
         """Return those of the rounds whose records are here and intact."""

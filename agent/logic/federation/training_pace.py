@@ -17,7 +17,7 @@ from agent.logic.federation.state.job_register_transitions import Contribution, 
 from agent.logic.federation.state.metric_averaging import RoundMetrics, metrics_of_round
 from agent.logic.federation.time_left import FIRST_S_MIN, ROUNDS_LOOKED_AT
 from agent.wire.catalog_documents import JobLength
-from agent.wire.training_work import Work
+from agent.wire.training_work import TimeSpent, Work
 
 SECONDS_MIN = 1e-6
 """A shorter training was not measured."""
@@ -34,6 +34,7 @@ class UpdateWork(Struct):
     """From the round that it was made for to the one that has counted it."""
     seconds: float | None
     work: Work | None
+    spent: TimeSpent | None
 
 
 class RoundWork(Struct):
@@ -48,6 +49,16 @@ class RoundWork(Struct):
     updates: tuple[UpdateWork, ...]
 
 
+class TimeShares(Struct):
+    """The shares of its rounds' time in which a site did not train, by the fields of ``TimeSpent``."""
+
+    evaluating: float
+    parameters: float
+    data: float
+    result: float
+    other: float
+
+
 class SitePace(Struct):
     """One site's or region's figures."""
 
@@ -59,6 +70,8 @@ class SitePace(Struct):
     """Its speed while it trains."""
     training_share: float | None
     """The share of its rounds' time in which it trained."""
+    time_shares: TimeShares | None
+    """With ``training_share`` they add up to 1."""
 
 
 class Pace(Struct):
@@ -93,7 +106,8 @@ def _update_work(entry: Contribution, round_: int) -> UpdateWork:
     seconds = dict(entry.metrics).get("train_s") if work is None else work.seconds
     is_measured = seconds is not None and seconds >= SECONDS_MIN
     rounds = range(entry.round or round_, round_ + 1)
-    return UpdateWork(entry.site, entry.region, rounds, seconds if is_measured else None, work)
+    spent = entry.work.spent if entry.work else None
+    return UpdateWork(entry.site, entry.region, rounds, seconds if is_measured else None, work, spent)
 
 
 def recent_rounds(history: RoundHistory) -> list[int]:
@@ -153,7 +167,26 @@ def _measure_site(updates: Sequence[UpdateWork], took_s: Mapping[int, float]) ->
         unit,
         amount / _seconds(measured) if unit else None,
         min(1.0, _seconds(timed) / whole_s) if timed else None,
+        _measure_time_shares(timed, whole_s),
     )
+
+
+def _measure_time_shares(updates: Sequence[UpdateWork], whole_s: float) -> TimeShares | None:
+    """Divide the rest of the rounds' time. What the site has not measured, such as the start of a job, is ``other``."""
+    spent = [update.spent for update in updates if update.spent is not None]
+    if not spent or len(spent) < len(updates):
+        return None
+    rest_s = max(0.0, whole_s - _seconds(updates))
+    parts_s = (
+        sum(times.evaluating_s for times in spent),
+        sum(times.parameters_s for times in spent),
+        sum(times.data_s for times in spent),
+        sum(times.result_s for times in spent),
+    )
+    # A site reports a wait with its next update, so its times are of a slightly earlier period, and may not fit.
+    scale = rest_s / sum(parts_s) if sum(parts_s) > rest_s else 1.0
+    evaluating, parameters, data, result = (scale * seconds / whole_s for seconds in parts_s)
+    return TimeShares(evaluating, parameters, data, result, other=max(0.0, rest_s - sum(parts_s)) / whole_s)
 
 
 def _seconds(updates: Iterable[UpdateWork]) -> float:

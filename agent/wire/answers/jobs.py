@@ -49,10 +49,25 @@ class Rates(JsonObject):
     """The share of the time that is spent training, 0 to 1; of a job, the mean over its sites."""
 
 
+class TimeShares(JsonObject):
+    """Where a site's time goes besides training. With its ``training_share``, these add up to 1."""
+
+    evaluating: float
+    parameters: float
+    """Loading the round's parameters, and writing the update."""
+    data: float
+    """Waiting for shards."""
+    result: float
+    """Waiting for the round's result."""
+    other: float
+
+
 class SiteFigures(Rates):
     """How one site or region trains."""
 
     name: str
+    time_shares: TimeShares | None = None
+    """Only in ``Training``."""
 
 
 class RoundFigures(Rates):
@@ -70,6 +85,8 @@ class Training(RoundFigures):
     """How a job has trained in its last rounds."""
 
     held_out_loss: float | None
+    hint: str = ""
+    """Which keys would help, if the sites lose much time by waiting for results."""
 
 
 class Curves(JsonObject):

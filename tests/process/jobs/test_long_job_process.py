@@ -120,6 +120,11 @@ def test_every_site_shows_what_the_code_has_reported(sites, job):
     wait_for(lambda: gauges(sites[-1])[f'atoll_job_step{{job_id="{job}"}}'] == done * STEPS, 60, "it is read", sites)
     share = gauges(sites[-1])[f'atoll_job_site_training_ratio{{job_id="{job}",site="slow"}}']
     assert share == training["sites"][1]["training_share"]
+    for site in training["sites"]:
+        assert site["training_share"] + sum(site["time_shares"].values()) == pytest.approx(1)
+        labels = f'job_id="{job}",site="{site["name"]}",activity="result"'
+        assert gauges(sites[-1])[f"atoll_job_site_time_ratio{{{labels}}}"] == site["time_shares"]["result"] > 0
+    assert shown["waiting_for"] == "2 sites to finish training"
 
 
 def test_a_running_job_has_a_checkpoint_from_which_another_starts(sites, job, tmp_path):
@@ -181,6 +186,8 @@ async def test_the_web_ui_draws_the_curves(sites, job, tmp_path):
             await browser.run(f"location.hash = '#/training/{job}'")
             await browser.until("document.querySelectorAll('.pace path.series').length === 8")
             assert "Tokens a second, whole job" in await texts(browser, ".pace figcaption")
+            assert "Waiting for the result" in await texts(browser, ".time-shares th")
+            assert {"fast", "slow"} < set(await texts(browser, ".time-shares td"))
             await check_layout(browser, tmp_path / "wide.png")
             await browser.show(390, 2600)
             await browser.until("document.querySelector('.pace svg').viewBox.baseVal.width < 390")

@@ -272,7 +272,18 @@ class Aggregator:
         """What the round waits for, shown to the operator; empty if the aggregator is at work itself."""
         if self.phase == "resting":
             return self._row_poll.waiting_for
+        if self.phase == "collecting" and (training := self._describe_training()):
+            return training
         return self.sum.waiting_for if self.phase == "summing" else self._waiting_for
+
+    def _describe_training(self) -> str:
+        """Name the sites that train, if the round lacks updates and theirs will be enough; otherwise nothing."""
+        states = [entry.state for entry in self.entries.values()]
+        at_work, here = sum(map(states.count, ("invited", "training", "offered"))), states.count("fetched")
+        is_held_up = self._leasing is not None and bool(self._leasing.waiting_for)
+        if is_held_up or not here < self._updates_needed() <= here + at_work:
+            return ""
+        return f"{at_work} site{'s' * (at_work != 1)} to finish training"
 
     @property
     def entries(self) -> Mapping[SiteId, CohortMember]:

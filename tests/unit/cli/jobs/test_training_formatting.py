@@ -1,5 +1,8 @@
 """What ``atoll job show`` and ``job watch`` print of a large job's training."""
 
+from agent.cli.jobs.training_formatting import site_in_words
+from agent.wire.answers.jobs import SiteFigures
+
 ID = "digits-00000001"
 
 
@@ -39,3 +42,15 @@ def test_what_is_not_measured_is_not_printed_as_zero(canned, atoll):
     unknown = dict.fromkeys(("train_loss", "unit", "per_s", "step", "epochs_done"))
     canned.job_troubles = {"training": figures([], **unknown)}
     assert atoll("job", "show", ID).out.splitlines()[1] == "last rounds: training 50% of the time"
+
+
+def test_where_the_time_goes_is_shown_for_the_sites_that_have_measured_it(canned, atoll):
+    training = figures(["oslo", "rome"], hint="try overlap")
+    shares = {"evaluating": 0.1, "parameters": 0.02, "data": 0.0, "result": 0.37, "other": 0.01}
+    training["sites"][1]["time_shares"] = shares
+    canned.job_troubles = {"training": training}
+    lines = [" ".join(line.split()) for line in atoll("job", "show", ID).out.splitlines()]
+    assert {"oslo 0% - - - - -", "rome 50% 10% 2% 0% 37% 1%", "hint: try overlap"} < set(lines)
+    assert site_in_words(SiteFigures.read(training["sites"][1]))[-1] == (
+        "(evaluating 10%, loading and writing 2%, waiting for the result 37%, other 1%)"
+    )

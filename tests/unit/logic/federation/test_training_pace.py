@@ -1,13 +1,13 @@
 """The figures of a job's training, against sums made by hand."""
 
-from dataclasses import replace
+from dataclasses import astuple, replace
 
 import pytest
 
 from agent.logic.federation.state.job_register_transitions import Contribution
 from agent.logic.federation.training_pace import last_round, lengths_s, measure, read_work, usual_round_s
 from agent.wire.catalog_documents import JobLength
-from agent.wire.training_work import Work, WorkTotals
+from agent.wire.training_work import TimeSpent, Work, WorkTotals
 from tests.unit.logic.federation.federated_site import ANNA, BERT, contributions, digest
 
 
@@ -48,6 +48,17 @@ def test_a_late_update_is_spread_over_its_rounds_and_a_new_site_only_over_its_ow
     second = committed(2, 10, update(ANNA, 100, 15.0, made_for=1), update(BERT, 100, 9.0))
     assert [site.training_share for site in pace_of(first, second).sites] == [0.75, 0.9]
     assert [site.training_share for site in pace_of(second).sites] == [None, 0.9]
+
+
+def test_the_rest_of_the_time_is_divided_as_the_site_has_measured_it():
+    def shares(spent):
+        entry = Contribution(ANNA, digest("u"), 10, work=Work(100, "tokens", 5, 4.0, spent=spent))
+        found = pace_of(committed(1, 10, entry)).sites[0].time_shares
+        return found and astuple(found)
+
+    assert shares(TimeSpent(1.0, 0.5, 0.2, 3.0)) == pytest.approx((0.1, 0.05, 0.02, 0.3, 0.13))
+    assert shares(TimeSpent(2.0, 0.0, 0.0, 10.0)) == pytest.approx((0.1, 0, 0, 0.5, 0)), "the round before was longer"
+    assert shares(None) is None
 
 
 def test_a_job_without_work_has_the_share_of_time_and_a_protected_one_nothing():

@@ -177,7 +177,7 @@ def test_who_is_awaited_is_told_to_people_at_other_sites() -> None:
         (ANNA, "withdrawn", "AttemptFailed"),
         (ME, "training", ""),
     ]
-    assert told.waiting_for == "at least 1 updates (sites_min), 0 here so far"
+    assert told.waiting_for == "2 sites to finish training"
 
 
 def test_a_site_that_joins_mid_round_is_counted() -> None:
@@ -192,6 +192,9 @@ def test_a_round_waits_for_the_least_number_of_updates() -> None:
     for _ in range(10):
         bench.close_at()
     assert bench.phase() == "collecting"
+    assert bench.aggregation.waiting_for == "2 sites to finish training"
+    for site in (ANNA, BERT):
+        bench.aggregation.withdrawn(site, Withdraw(JOB, 1, 1, "AttemptFailed"), 1.0)
     assert "at least 2 updates (sites_min), 1 here" in bench.aggregation.waiting_for
 
 

@@ -3,7 +3,7 @@
 import { badge, byName, duration, element, explanation, mountItems, nextStep, number, offer, percent, setFacts, setText, svg, table, unansweredText } from "./elements.js";
 import { lineChart, shareBar } from "./plots.js";
 import { accountsPanel } from "./privacy.js";
-import { paceFacts, pacePanel, roundsDone, shareDone, speed } from "./training_pace.js";
+import { paceFacts, pacePanel, roundsDone, shareDone, speed, timePanel } from "./training_pace.js";
 
 /** @typedef {{name: string, state: string, reason: string, rounds: number, samples: number, metrics: Record<string, number>, marks: Map<number, string>, pace?: Api.SiteFigures}} Contribution */
 
@@ -94,6 +94,7 @@ function showJob(place, site, id) {
   const warnings = element("section", { class: "panel data-warnings", hidden: true });
   const accounts = accountsPanel();
   const pace = pacePanel();
+  const time = timePanel();
   const now = element("dl", { class: "facts" });
   const progress = element("div", { class: "progress" });
   const cancel = element("button", { type: "button", class: "danger for-admins", hidden: true, onclick: () => cancelJob(site, id) }, "Cancel");
@@ -130,6 +131,7 @@ function showJob(place, site, id) {
       element("section", { class: "panel" }, element("h3", {}, "Progress"), progress, now, result),
     ),
     pace.element,
+    time.element,
     element(
       "section",
       { class: "panel long" },
@@ -158,6 +160,7 @@ function showJob(place, site, id) {
     cancel.hidden = isOver;
     progress.replaceChildren(shareBar(shareDone(job)));
     pace.update(job);
+    time.update(job);
     const told = [
       ["Round", `${roundsDone(job)}${left(job) ? `, ${left(job)}` : ""}`],
       ["Aggregator", job.aggregator ?? "none yet"],

@@ -1,6 +1,6 @@
 // How fast a job trains: curves of its losses, its tokens a second, and each site's share of the time spent training.
 
-import { duration, element, number, offer, percent } from "./elements.js";
+import { duration, element, number, offer, percent, setText, table } from "./elements.js";
 import { lineChart } from "./plots.js";
 
 const LINES = 7;
@@ -85,6 +85,39 @@ export function pacePanel() {
       offer(whose, job.curves.sites.map((site) => site.name), `${LINES} that wait most`);
       few.hidden = job.curves.sites.length <= LINES;
       draw();
+    },
+  };
+}
+
+/** A panel that shows where each site's time has gone in the last rounds. */
+export function timePanel() {
+  const column = (title, /** @type {(site: Api.SiteFigures) => number} */ value) => ({ title, value, show: (site) => percent(value(site)), numeric: true });
+  /** @type {Table<Api.SiteFigures>} */
+  const sites = table({
+    caption: "Shares of each site's time",
+    key: (site) => site.name,
+    columns: [
+      { title: "Site", value: (site) => site.name },
+      column("Training", (site) => site.training_share),
+      column("Evaluating", (site) => site.time_shares?.evaluating),
+      column("Loading and writing", (site) => site.time_shares?.parameters),
+      column("Waiting for data", (site) => site.time_shares?.data),
+      column("Waiting for the result", (site) => site.time_shares?.result),
+      column("Other", (site) => site.time_shares?.other),
+    ],
+  });
+  const hint = element("p");
+  const note = element("p", { class: "hint" }, "In the last five rounds. Other includes the start of a trainer, and attempts that have failed.");
+  const panel = element("section", { class: "panel long time-shares", hidden: true }, element("h3", {}, "Where each site's time goes"), hint, sites.element, note);
+  return {
+    element: panel,
+    /** @param {Api.JobDetails} job */
+    update(job) {
+      panel.hidden = !job.training?.sites.some((site) => site.time_shares);
+      if (panel.hidden) return;
+      hint.hidden = !job.training.hint;
+      setText(hint, `Hint: ${job.training.hint}.`);
+      sites.update(job.training.sites);
     },
   };
 }

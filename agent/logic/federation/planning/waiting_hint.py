@@ -1,0 +1,65 @@
+"""Tells which keys of a job file would help sites that lose their time by waiting for the rounds' results."""
+
+from collections.abc import Sequence
+from statistics import fmean
+from typing import Any, Final
+
+from agent.logic.federation.job_spec_exchange_keys import problems_of_exchange
+from agent.logic.federation.job_spec_update_keys import NO_PRIVACY_KEYS, problems_of_updates
+from agent.logic.federation.planning.exchange_choice import OVERLAP
+from agent.logic.federation.training_pace import SitePace
+from agent.wire.catalog_documents import RANGES_MAX, Job
+
+WAITING_SHARE_MIN: Final = 0.2
+"""Less waiting is not worth the loss that fewer bits and overlap cost."""
+FEWEST_BITS: Final = 4
+RANGES_SITES_MIN: Final = 3
+"""Two sites send as much with ranges as without."""
+
+
+def hint_on_waiting(job: Job, sites: Sequence[SitePace]) -> str:
+    """Return one sentence if waiting for results is the sites' largest loss of time, and a large one; otherwise ""."""
+    measured = [site.time_shares for site in sites if site.time_shares is not None]
+    if not measured:
+        return ""
+    waiting = fmean(shares.result for shares in measured)
+    others = zip(*((shares.evaluating, shares.parameters, shares.data) for shares in measured), strict=True)
+    if waiting < max(WAITING_SHARE_MIN, *map(fmean, others)):
+        return ""
+    finding = f"sites wait for the round's result {waiting:.0%} of the time"
+    # The site that finishes last waits only for the exchange. What the others wait beyond that is for this site.
+    if min(shares.result for shares in measured) < waiting / 2 and not job.round_seconds:
+        return f"{finding}, mostly for slower sites; in the next job, round_seconds lets all train equally long"
+    longer = "round_seconds" if job.round_seconds else "round_steps"
+    keys = ", ".join(f"{key} = {value}" for key, value in _find_helpful_keys(job, len(sites)).items())
+    return f"{finding}; in the next job, try {f'{keys}, or ' if keys else ''}longer rounds ({longer})"
+
+
+def _find_helpful_keys(job: Job, sites: int) -> dict[str, float]:
+    """Return the keys that shorten the wait, which the job does not use yet although its other keys allow them."""
+    helpful: dict[str, float] = {}
+    if job.ranges == 1 and sites >= RANGES_SITES_MIN:
+        helpful["ranges"] = min(sites, RANGES_MAX)
+    if job.update_bits > FEWEST_BITS:
+        helpful["update_bits"] = FEWEST_BITS
+    if job.result_bits > FEWEST_BITS:
+        helpful["result_bits"] = FEWEST_BITS
+    if not job.overlap:
+        helpful["overlap"] = OVERLAP
+    return {key: value for key, value in helpful.items() if _may_set(job, key, value)}
+
+
+def _may_set(job: Job, key: str, value: float) -> bool:
+    """A job with ``[privacy]`` reports no times, so that table need not be considered."""
+    keys: dict[str, Any] = {
+        "recipe": job.recipe,
+        "rule": job.robust_rule or "mean",
+        "correction": job.correction,
+        "proximal": job.proximal,
+        "sites_per_round": job.sites_per_round,
+        "evaluate_only": job.evaluate_only,
+        key: value,
+    }
+    if job.repeat is not None:
+        keys["repeat"] = {}
+    return not [*problems_of_exchange(keys), *problems_of_updates(keys, NO_PRIVACY_KEYS)]
