@@ -30,8 +30,8 @@ from agent.cli.jobs.training_formatting import (
     least_busy_first,
     open_round_in_words,
     print_sites,
-    site_in_words,
     rounds_done,
+    site_in_words,
     training_in_words,
 )
 from agent.cli.shared.client import AdminClient, Json

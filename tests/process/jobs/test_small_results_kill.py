@@ -81,7 +81,7 @@ def test_a_site_of_each_role_dies() -> None:
 @pytest.mark.parametrize("stays_away", [False, True], ids=["returns", "stays away"])
 @pytest.mark.parametrize("overlap", [0.0, OVERLAP])
 @pytest.mark.parametrize("role", STEPS)
-def test_a_site_dies_at_each_step(role: str, overlap: float, stays_away: bool) -> None:
+def test_a_site_dies_at_each_step(role: str, overlap: float, *, stays_away: bool) -> None:
     kill_at([f"{role} {step}" for step in STEPS[role]], overlap, stays_away=stays_away)
 
 
