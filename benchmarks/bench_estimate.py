@@ -14,7 +14,7 @@ from typing import Any
 
 import harness  # noqa: F401 - sets the import path
 from daemon_cluster import Daemon, check_not_failed, wait_for
-from limited_links import count_bytes, limited_sites
+from limited_links import bind_rows, count_bytes, limited_sites
 from mesh_network import Network
 from report import Row, publish, row
 
@@ -70,12 +70,6 @@ def main() -> int:
             print(f"{name}: {round_s:.1f} s, estimated {estimate['round_s']:.1f} s; {estimate['rests_on']['links']}")
     publish("estimate", {"": rows})
     return 0
-
-
-def bind_rows(folder: Path, index: int) -> str:
-    """Write a site's data, which the code ignores, and return the settings that name it."""
-    (file := folder / f"rows-{index}.csv").write_text("a,b\n" + "".join(f"{n},{n % 7}\n" for n in range(200)))
-    return f'[datasets.rows]\npath = "{file}"\ncode = "signers"\n'
 
 
 def measure(net: Network, sites: list[Daemon], file: Path) -> tuple[float, float]:

@@ -14,11 +14,7 @@ from mesh_network import Network, network, run, tool
 def limited_sites(count: int, rate: str, bind: Callable[[Path, int], str]) -> Iterator[tuple[Network, list[Daemon]]]:
     """Give sites that all see each other. ``bind`` gets a folder and a site's number, and returns further settings."""
     with network(count) as net, scratch() as folder:
-        for index in range(count):
-            limit = ("root", "tbf", "rate", rate, "burst", "256kb", "latency", "100ms")
-            run(*net.within(index), tool("tc"), "qdisc", "add", "dev", "eth0", *limit)
-            within = (tool("ip"), "netns", "exec", net.bridge)
-            run(*within, tool("tc"), "qdisc", "add", "dev", f"p{index}", *limit)
+        limit_links(net, rate)
         seeds = ", ".join(f'"{net.host(index)}:7411"' for index in range(count))
         sites = []
         for index in range(count):
@@ -34,6 +30,20 @@ def limited_sites(count: int, rate: str, bind: Callable[[Path, int], str]) -> It
                 site.start()
             wait_for(lambda: all(len(site.alive()) == count for site in sites), 120, "all see all", sites)
             yield net, sites
+
+
+def limit_links(net: Network, rate: str) -> None:
+    """Set or change the rate at which each site sends and receives."""
+    limit = ("root", "tbf", "rate", rate, "burst", "256kb", "latency", "100ms")
+    for index in range(net.number):
+        for space, device in ((net.space(index), "eth0"), (net.bridge, f"p{index}")):
+            run(tool("tc"), "-netns", space, "qdisc", "replace", "dev", device, *limit)
+
+
+def bind_rows(folder: Path, index: int) -> str:
+    """Write a site's data, which the code ignores, and return the settings that name it."""
+    (file := folder / f"rows-{index}.csv").write_text("a,b\n" + "".join(f"{n},{n % 7}\n" for n in range(200)))
+    return f'[datasets.rows]\npath = "{file}"\ncode = "signers"\n'
 
 
 def count_bytes(net: Network, count: int, direction: Literal["rx", "tx"]) -> list[int]:

@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from itertools import groupby
 from pathlib import Path
 
+import busy_plot
 import summary
 from figures import LEVEL, Figure, format_number, is_ratio, judge_ratio, read_others
 from headlines import Results, Row
@@ -158,11 +159,16 @@ def pages() -> dict[str, str]:
     """The text of each generated file of ``results`` by name, from the results files and the benchmarks' docstrings."""
     results = read_results()
     texts = {f"{benchmark}.md": _page(benchmark, rows) for benchmark, rows in results.items()}
+    texts |= {f"{benchmark}.svg": busy_plot.svg(rows) for benchmark, rows in results.items() if _has_plot(rows)}
     return texts | {
         "README.md": summary.format_page(results),
         "all.md": _index(results),
         "peers.svg": summary.draw_plots(results),
     }
+
+
+def _has_plot(rows: Sequence[Row]) -> bool:
+    return any("mbit_per_s" in row for row in rows)
 
 
 def _index(benchmarks: Iterable[str]) -> str:
@@ -192,6 +198,8 @@ def _description(benchmark: str) -> list[str]:
 def _page(benchmark: str, figures: Sequence[Row]) -> str:
     lines = [f"# Benchmark: {benchmark.replace('_', ' ')}", ""]
     lines += [f"{paragraph}\n" for paragraph in _description(benchmark)]
+    if _has_plot(figures):
+        lines.append(f"![{busy_plot.TITLE}]({benchmark}.svg)\n")
     lines += ["See also the [summary](README.md), and [how to read the tables](README.md#how-to-read-the-tables).", ""]
     for title, group in groupby(figures, lambda figure: figure["table"]):
         rows = list(group)

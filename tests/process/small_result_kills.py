@@ -93,10 +93,11 @@ class Fleet:
     def run_until_death(self, round_: int, step: str) -> Daemon:
         """Release a round in which a site dies at a step, as ``dying_site`` names it; return that site."""
         (self.plan / f"{round_} {step}").touch()
+        children = {site.name: site.children() for site in self.sites}
         self.release(round_)
         wait_for(lambda: len(self.living) < len(self.sites), 90, f"in round {round_}, the {step}", self.sites)
         (victim,) = (site for site in self.sites if site not in self.living)
-        victim.process = None
+        victim.process, victim._orphans = None, children[victim.name]  # they hold its ports until they have ended
         return victim
 
     def notes(self, kind: str, site: Daemon | None = None) -> list[dict[str, Any]]:

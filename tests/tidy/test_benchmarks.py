@@ -63,6 +63,15 @@ def test_pages_show_caveats_but_not_goals(report: ModuleType, results: Path, cap
     assert summary_line(results, "The disk was busy.").startswith("- [transfers](transfers.md)")
 
 
+def test_the_plot_of_link_speeds_has_only_the_points_that_were_measured(report: ModuleType, results: Path) -> None:
+    (results / "utilisation.json").unlink(missing_ok=True)
+    rows = [report.row("training", rate / 10, "%") | {"mbit_per_s": rate} for rate in (1000, 100, 25)]
+    report.publish("utilisation", {"all speeds": rows, "fast links": rows[:2]})
+    assert "(utilisation.svg)" in (results / "utilisation.md").read_text()
+    plot = (results / "utilisation.svg").read_text()
+    assert (plot.count("<polyline"), plot.count("<circle"), ">fast links<" in plot) == (2, 5, True)
+
+
 def test_every_headline_finds_its_figures(report: ModuleType) -> None:
     measured = report.read_results()
     for headline in report.summary.HEADLINES:
