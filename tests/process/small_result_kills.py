@@ -110,8 +110,8 @@ class Fleet:
         rounds = {note[key]: note["round"] for note in self.notes("computed") for key in ("parameters", "state")}
         return {rounds[note["blob"]] for note in self.notes("fetched", site) if note["blob"] in rounds}
 
-    def finish(self) -> list[dict[str, Any]]:
-        """Wait for the end, check that all sites agree and that their audits pass, and return the rounds."""
+    def finish(self, restored: Daemon | None = None) -> list[dict[str, Any]]:
+        """Wait for the end, check that all sites agree, and return the rounds. All but ``restored`` pass an audit."""
 
         def is_over(site: Daemon) -> bool:
             shown, audit = self.show(site), site.get(f"/1/jobs/{self.job}/audit")["rows"]
@@ -120,7 +120,7 @@ class Fleet:
 
         wait_for(lambda: all(map(is_over, self.sites)), 150, "finished everywhere", self.sites)
         for site in self.sites:
-            site.cli("job", "audit", self.job)
+            site.cli("job", "audit", self.job, ok=site is not restored)
             assert "Traceback" not in site.log(), site.log()
             assert "has computed other parameters" not in site.log(), site.log()
         found = [self.show(site)["rounds_done"] for site in self.sites]

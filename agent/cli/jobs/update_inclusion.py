@@ -35,6 +35,8 @@ def audit(args: argparse.Namespace) -> int:
     )
     for finding in answer.findings:
         print(f"WRONG: {clean(finding)}")
+    if any(finding.endswith("has no record of") for finding in answer.findings):
+        print("A site that was restored from a backup has no record of the updates that it made after that backup.")
     print(f"{answer.checked} of {answer.round} committed rounds checked, each from its bytes")
     return 1 if answer.findings else 0
 

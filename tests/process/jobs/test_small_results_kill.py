@@ -143,4 +143,7 @@ def test_a_pause_and_a_restore_change_no_round(overlap: float) -> None:
         restored.cli("restore", *backup, "--replace")
         restored.start().wait_ready()
         fleet.release(5)
-        fleet.check_with_numpy(fleet.finish(), {5: restored})
+        fleet.check_with_numpy(fleet.finish(restored), {5: restored})
+        findings = restored.get(f"/1/jobs/{fleet.job}/audit")["findings"]
+        assert findings[-1] == "round 4 counts an update that this site has no record of"
+        assert "restored from a backup" in restored.cli("job", "audit", fleet.job, ok=False).stdout
