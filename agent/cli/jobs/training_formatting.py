@@ -1,6 +1,7 @@
 """Formats how fast a job trains. A figure that is not known is left out of a line, and is a dash in a table."""
 
 from collections.abc import Sequence
+from typing import Any
 
 from agent.cli.jobs.metrics_formatting import number
 from agent.cli.shared.output import clean, print_table
@@ -82,7 +83,7 @@ def rates_in_words(rates: Rates) -> list[str]:
 
 def site_in_words(site: SiteFigures) -> list[str]:
     """As ``rates_in_words``, and where the rest of the site's time goes."""
-    shares = site.time_shares or {}
+    shares: dict[str, Any] = site.time_shares or {}
     rest = [f"{words} {shares[key]:.0%}" for key, words in ACTIVITIES.items() if shares.get(key, 0.0) >= SHARE_MIN]
     return rates_in_words(site) + ([f"({', '.join(rest)})"] if rest else [])
 
@@ -151,7 +152,8 @@ def print_sites(training: Training | None) -> None:
 
 
 def _time_cells(site: SiteFigures) -> list[str]:
-    return [f"{site.time_shares[key]:.0%}" if site.time_shares else number(None) for key in ACTIVITIES]
+    shares: dict[str, Any] = site.time_shares or {}
+    return [f"{shares[key]:.0%}" if key in shares else number(None) for key in ACTIVITIES]
 
 
 def _print_first_and_last(titles: tuple[str, ...], rows: list[tuple[str, ...]]) -> None:

@@ -105,10 +105,10 @@ class TrainingFigures:
     def _training(self, machine: JobMachine, rounds: list[RoundWork], of_region: list[RoundWork]) -> Training | None:
         if not rounds:
             return None
-        pace, region_sites = measure(rounds, lengths_s(rounds)), measure(of_region, lengths_s(of_region)).sites
+        pace, in_region = measure(rounds, lengths_s(rounds)), measure(of_region, lengths_s(of_region))
         training = Training.merge(self._figures(pace, rounds[-1]))
-        training.sites = [*self._sites_with_time_shares(pace.sites), *self._sites_with_time_shares(region_sites)]
-        training.hint = hint_on_waiting(machine.job, region_sites or pace.sites)
+        training.sites = [*self._sites_with_time_shares(pace.sites), *self._sites_with_time_shares(in_region.sites)]
+        training.hint = hint_on_waiting(machine.job, in_region if of_region else pace)
         final = machine.value.final if machine.value else None
         training.held_out_loss = dict(final.all_metrics).get("loss") if final else rounds[-1].held_out_loss
         return training

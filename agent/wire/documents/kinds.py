@@ -378,9 +378,7 @@ def _checked_job(form: _JobForm) -> Job:
     """Return the job in ``form``; raises ``Malformed`` if older sites could read it, and would ignore some keys."""
     job = form if isinstance(form, Job) else form.job
     if job.is_split != isinstance(form, bodies.SplitJob):
-        raise Malformed(
-            "a job's shared dataset, round length or exchange is in a form that older sites would ignore"
-        )
+        raise Malformed("a job's shared dataset, round length or exchange is in a form that older sites would ignore")
     if job.is_split:
         return job
     if isinstance(form, bodies.PersonJob):

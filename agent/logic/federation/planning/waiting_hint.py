@@ -1,13 +1,12 @@
 """Tells which keys of a job file would help sites that lose their time by waiting for the rounds' results."""
 
-from collections.abc import Sequence
 from statistics import fmean
 from typing import Any, Final
 
 from agent.logic.federation.job_spec_exchange_keys import problems_of_exchange
 from agent.logic.federation.job_spec_update_keys import NO_PRIVACY_KEYS, problems_of_updates
-from agent.logic.federation.planning.exchange_choice import OVERLAP
-from agent.logic.federation.training_pace import SitePace
+from agent.logic.federation.planning.exchange_choice import NEGLIGIBLE_S, OVERLAP
+from agent.logic.federation.training_pace import Pace
 from agent.wire.catalog_documents import RANGES_MAX, Job
 
 WAITING_SHARE_MIN: Final = 0.2
@@ -17,10 +16,10 @@ RANGES_SITES_MIN: Final = 3
 """Two sites send as much with ranges as without."""
 
 
-def hint_on_waiting(job: Job, sites: Sequence[SitePace]) -> str:
+def hint_on_waiting(job: Job, pace: Pace) -> str:
     """Return one sentence if waiting for results is the sites' largest loss of time, and a large one; otherwise ""."""
-    measured = [site.time_shares for site in sites if site.time_shares is not None]
-    if not measured:
+    measured = [site.time_shares for site in pace.sites if site.time_shares is not None]
+    if not measured or pace.round_s is None:
         return ""
     waiting = fmean(shares.result for shares in measured)
     others = zip(*((shares.evaluating, shares.parameters, shares.data) for shares in measured), strict=True)
@@ -28,10 +27,12 @@ def hint_on_waiting(job: Job, sites: Sequence[SitePace]) -> str:
         return ""
     finding = f"sites wait for the round's result {waiting:.0%} of the time"
     # The site that finishes last waits only for the exchange. What the others wait beyond that is for this site.
-    if min(shares.result for shares in measured) < waiting / 2 and not job.round_seconds:
+    exchange = min(shares.result for shares in measured)
+    if exchange < waiting / 2 and not job.round_seconds:
         return f"{finding}, mostly for slower sites; in the next job, round_seconds lets all train equally long"
     longer = "round_seconds" if job.round_seconds else "round_steps"
-    keys = ", ".join(f"{key} = {value}" for key, value in _find_helpful_keys(job, len(sites)).items())
+    helpful = _find_helpful_keys(job, len(pace.sites)) if exchange * pace.round_s >= NEGLIGIBLE_S else {}
+    keys = ", ".join(f"{key} = {value}" for key, value in helpful.items())
     return f"{finding}; in the next job, try {f'{keys}, or ' if keys else ''}longer rounds ({longer})"
 
 

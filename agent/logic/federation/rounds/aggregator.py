@@ -279,7 +279,7 @@ class Aggregator:
     def _describe_training(self) -> str:
         """Name the sites that train, if the round lacks updates and theirs will be enough; otherwise nothing."""
         states = [entry.state for entry in self.entries.values()]
-        at_work, here = sum(map(states.count, ("invited", "training", "offered"))), states.count("fetched")
+        at_work, here = sum(state in ("invited", "training", "offered") for state in states), states.count("fetched")
         is_held_up = self._leasing is not None and bool(self._leasing.waiting_for)
         if is_held_up or not here < self._updates_needed() <= here + at_work:
             return ""

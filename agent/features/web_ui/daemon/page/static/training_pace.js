@@ -6,6 +6,7 @@ import { lineChart } from "./plots.js";
 const LINES = 7;
 
 const isKnown = (value) => value !== null && value !== undefined;
+const wholePercent = (share) => percent(isKnown(share) ? Math.round(100 * share) / 100 : null);
 
 /** @param {Api.Rates} rates */
 export const speed = (rates) => number(rates?.per_s, `${rates?.unit}/s`);
@@ -91,7 +92,7 @@ export function pacePanel() {
 
 /** A panel that shows where each site's time has gone in the last rounds. */
 export function timePanel() {
-  const column = (title, /** @type {(site: Api.SiteFigures) => number} */ value) => ({ title, value, show: (site) => percent(value(site)), numeric: true });
+  const column = (title, /** @type {(site: Api.SiteFigures) => number} */ value) => ({ title, value, show: (site) => wholePercent(value(site)), numeric: true });
   /** @type {Table<Api.SiteFigures>} */
   const sites = table({
     caption: "Shares of each site's time",
