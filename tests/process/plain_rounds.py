@@ -81,10 +81,6 @@ class PlainRounds:
         self._values = self._values + RATE * (step + MOMENTUM * self._momentum)
         return dict(zip(("exact", "rough"), self._values.reshape(2, *SHAPE), strict=True))
 
-    def forget(self, site: int) -> None:
-        """The site has lost its rounding error."""
-        self._errors.pop(site, None)
-
     def _rounded(self, values: np.ndarray) -> np.ndarray:
         steps = np.maximum.reduceat(np.abs(values), self._block_starts) / MOST
         steps = np.repeat(steps, np.diff(self._block_starts, append=values.size))

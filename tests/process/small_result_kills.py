@@ -1,7 +1,7 @@
 """Four real sites that run a job with 4 bits in both directions and two ranges, and die at chosen steps of it."""
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -127,12 +127,10 @@ class Fleet:
         assert len({tuple(row["parameters"] for row in rounds) for rounds in found}) == 1
         return found[0]
 
-    def check_with_numpy(self, rounds: Sequence[dict[str, Any]], restored: Mapping[int, Daemon] | None = None) -> None:
-        """Check each round's parameters. ``restored``: the site that has lost its files before a round."""
+    def check_with_numpy(self, rounds: Sequence[dict[str, Any]]) -> None:
+        """Check each round's parameters."""
         plain = PlainRounds((self.plan / rounds[0]["parameters"]).stat().st_size)
         for row in rounds:
-            if site := (restored or {}).get(row["round"]):
-                plain.forget(int(site.name[1:]))
             expected = plain.commit(row["round"], [int(update["name"][1:]) for update in row["counted"]])
             found = load_file(self.plan / row["parameters"])
             np.testing.assert_allclose(found["exact"], expected["exact"], atol=1e-4, err_msg=f"round {row['round']}")

@@ -138,12 +138,13 @@ def test_a_pause_and_a_restore_change_no_round(overlap: float) -> None:
         restored.cli("backup", *backup)
         hub.cli("job", "resume", fleet.job)
 
-        fleet.wait_for_round(4)
+        # A restore leaves the job's files. The site has carried its last rounding error once it has read the round.
+        wait_for(lambda: len(fleet.show(restored)["rounds_done"]) == 4, 90, "round 4 is read", fleet.sites)
         restored.stop()
         restored.cli("restore", *backup, "--replace")
         restored.start().wait_ready()
         fleet.release(5)
-        fleet.check_with_numpy(fleet.finish(restored), {5: restored})
+        fleet.check_with_numpy(fleet.finish(restored))
         findings = restored.get(f"/1/jobs/{fleet.job}/audit")["findings"]
         assert findings[-1] == "round 4 counts an update that this site has no record of"
         assert "restored from a backup" in restored.cli("job", "audit", fleet.job, ok=False).stdout
