@@ -126,7 +126,7 @@ def test_a_site_that_has_missed_rounds_fetches_only_their_results(overlap: float
 def test_a_pause_and_a_restore_change_no_round(overlap: float) -> None:
     with four_sites() as fleet:
         hub = fleet.sites[0]
-        fleet.submit(7, [3, 5], sites_min=4, overlap=overlap)
+        fleet.submit(7, [3, 4, 5], sites_min=4, overlap=overlap)
         fleet.wait_for_round(2)
         fleet.release(3)
         hub.cli("job", "pause", fleet.job)
@@ -137,6 +137,7 @@ def test_a_pause_and_a_restore_change_no_round(overlap: float) -> None:
         backup = (str(restored.folder / "backup"), "--passphrase-file", str(passphrase))
         restored.cli("backup", *backup)
         hub.cli("job", "resume", fleet.job)
+        fleet.release(4)
 
         # A restore leaves the job's files. The site has carried its last rounding error once it has read the round.
         wait_for(lambda: len(fleet.show(restored)["rounds_done"]) == 4, 90, "round 4 is read", fleet.sites)
