@@ -1,7 +1,7 @@
 """The held-out loss of `examples/pretrain` beside plain DiLoCo: in float32, with 4 bits, and with overlap.
 
 Run: make bench-pretrain      (or: python benchmarks/bench_pretrain.py --exchanges overlap --seeds 2 3)
-Each of the nine runs takes five to ten minutes on two cores, and is published when it ends.
+Each of the nine runs takes about ten minutes on two busy cores, and is published when it ends.
 
 Four sites train a GPT with 172,352 weights. One is slower, one joins late, and the aggregator is killed. `plain` sends
 float32. `small` has `update_bits = 4`, `result_bits = 4` and `ranges = 4`, and `overlap` adds `overlap = 0.2`.
@@ -65,7 +65,7 @@ def list_rows(figures: dict[str, Any]) -> list[Row]:
         difference, limit = 100 * (losses["Atoll"] / losses[name] - 1), 100 * figures["limits"][name]
         rows.append(row(f"difference from {name}", difference, "%", limit))
         if abs(difference) > limit:  # a goal has only one side
-            rows[-1]["note"] = f"The difference from {name} misses the example's limit of {limit:g} % either way."
+            rows[-1]["note"] = f"This run misses the example's limit: {limit:g} % above or below {name}."
     return [*rows, row("early steps", 100 * figures["early_share"], "%"), row("rounds", figures["rounds"])]
 
 
