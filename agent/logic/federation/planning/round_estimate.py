@@ -113,9 +113,11 @@ def estimate_exchange(job: Job, found: Circumstances) -> Exchange:
 
 
 def count_ranges(job: Job, values: int, sites: int) -> int:
-    """Return how many sites really average a part: no more than there are sites, or chunks in an update."""
-    update_bytes = max(1, round(values * VALUE_BYTES * SHARE_OF_BITS[job.update_bits]))
-    return len(cut(update_bytes, min(job.ranges, sites)))
+    """Return how many sites really average a part: no more than there are sites, or chunks in the parameters' file.
+
+    A quantized update is cut at the same values, although it is smaller.
+    """
+    return len(cut(max(1, values * VALUE_BYTES), min(job.ranges, sites)))
 
 
 class _Level:

@@ -5,7 +5,13 @@ from typing import Any
 
 import pytest
 
-from agent.logic.federation.planning.round_estimate import Circumstances, Links, estimate_exchange, estimate_round
+from agent.logic.federation.planning.round_estimate import (
+    Circumstances,
+    Links,
+    count_ranges,
+    estimate_exchange,
+    estimate_round,
+)
 from agent.wire.catalog_documents import Job, Region
 
 COMMITTEE = tuple(bytes([number]) * 32 for number in range(3))
@@ -33,6 +39,11 @@ def test_large_rounds_are_averaged_in_groups_or_sampled() -> None:
     assert models(100)[1] == 18
     assert models(100, robust_rule="median")[1] == 99
     assert models(100, sites_per_round=10)[1] == 9
+
+
+@pytest.mark.parametrize("bits", [32, 8, 4])
+def test_a_small_model_has_a_range_for_each_chunk_of_its_parameters(bits: int) -> None:
+    assert count_ranges(replace(JOB, ranges=4, update_bits=bits), values=172_352, sites=4) == 3
 
 
 def test_with_ranges_and_small_results_traffic_does_not_grow_with_the_sites() -> None:
