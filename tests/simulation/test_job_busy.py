@@ -6,8 +6,9 @@ import pytest
 
 from agent.simulation.__main__ import main
 from agent.simulation.busy.command import setting_for
+from agent.simulation.busy.transfers import STALL_S
 from agent.simulation.busy.world import BusyWorld
-from agent.wire.mesh_calls import SumRange
+from agent.wire.mesh_calls import Notice, SumRange
 from tests.effort import portion
 
 TEN = replace(setting_for(10), rounds=3, lost_share=0.0)
@@ -47,6 +48,28 @@ def test_a_site_that_is_lost_in_the_exchange_and_comes_back_holds_up_no_other():
     assert (measured.violations, measured.lost, measured.epochs) == ([], 1, 1)
     assert measured.busy_once_caught_up > BUSY_MAX - 0.01
     assert measured.counted < measured.busy < measured.busy_once_caught_up
+
+
+class LosesAnOwnerOfTheResult(BusyWorld):
+    """An owner falls silent when the sites begin to fetch the result of round 4."""
+
+    lost_at = committed_at = None
+
+    def _ask(self, site, effect):
+        message = effect.message
+        if isinstance(message, Notice) and message.result and message.result.round == 4 and self.lost_at is None:
+            self.lost_at = self.network.now
+            owner = next(part.site for part in message.result.ranges if part.site != site.id)
+            self.lose(self.sites[self.index[owner]])
+        if isinstance(message, Notice) and message.round == 4 and self.committed_at is None:
+            self.committed_at = self.network.now
+        super()._ask(site, effect)
+
+
+def test_a_range_comes_from_other_sites_as_soon_as_its_owner_is_known_to_be_gone():
+    world = LosesAnOwnerOfTheResult(1, TEN)
+    assert world.run().violations == []
+    assert world.committed_at - world.lost_at < STALL_S + SPEEDS.apply_s, "the fetch has not had to time out"
 
 
 def test_twenty_sites_of_which_some_are_lost_train_95_percent_of_the_time():

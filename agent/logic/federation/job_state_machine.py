@@ -1037,6 +1037,7 @@ class JobMachine:
 
     def _view_changed(self, now: float) -> None:
         self._upkeep.look_soon(now)
+        self._results.view_changed()
         if self.succession.is_needed:
             self._look(now, self._schedule.soon_s())
         if isinstance(self.participant, RegionDelegate):

@@ -316,10 +316,12 @@ class Participant:
         round_ = value.round + 1
         spans = self.leases.spans_for(value, now) if self._job.leases_samples else ()
         lacks_samples = self._job.leases_samples and not spans
-        if not lacks_samples:
-            self._length.ready(round_, now - (self.leases.round_began_at if spans else self._round_seen_at))
         needed = [digest for digest in (base, carried) if digest is not None]
         missing = next((digest for digest in needed if not self._context.is_held(digest)), None)
+        # With small results the other sites have the parameters by the commit, so catching up makes this one late.
+        is_catching_up = missing is not None and self._job.has_small_results and value.round > 0
+        if not (lacks_samples or is_catching_up):
+            self._length.ready(round_, now - (self.leases.round_began_at if spans else self._round_seen_at))
         if missing is None and not lacks_samples:
             self._training, self._awaiting = (round_, frozenset(needed)), None
             self._activity, self._tried = "training", base

@@ -164,6 +164,10 @@ class SmallResults:
         else:
             self._not_at_owner.add(digest)
 
+    def view_changed(self) -> None:
+        """Note that the owner of a range may be gone."""
+        self._has_changed |= bool(self._fetching)
+
     def woke(self, now: float) -> None:
         """Let the fetches whose pause is over begin again."""
         if now >= self.wake_at():
@@ -307,7 +311,9 @@ class SmallResults:
             # Each site begins with another range, so that all owners send at once.
             start = int.from_bytes(self._me[:4], "big") % max(1, len(result.ranges))
             for part in (*result.ranges[start:], *result.ranges[:start]):
-                if len(self._fetching) < FETCHES_MAX and self._is_to_fetch(part.digest):
+                # A fetch from a dead owner would wait for its time-out; asking again adds the other sources.
+                is_stalled = self._fetching.get(part.digest) is False and part.site not in self._context.alive()
+                if is_stalled or (len(self._fetching) < FETCHES_MAX and self._is_to_fetch(part.digest)):
                     self._fetch_range(result, part)
         ranges = _ranges_of(first)
         if self._applying is None and all(map(is_held, (*first.before, *ranges))):
