@@ -1,6 +1,7 @@
 """Simulated jobs with ``overlap``: early attempts are taken over, and a few sites evaluate each round."""
 
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 from job_exchange_world import SMALL, ExchangeWorld
@@ -62,3 +63,11 @@ def test_the_job_stops_early_and_publishes_its_best_round():
     end = world.sites[0].machine.value
     assert end.best.round < len(rounds) < 30
     assert end.exported is not None
+
+
+def test_a_round_knows_its_own_share_of_the_passes_although_the_next_is_leased_already():
+    world = ExchangeWorld(1, SCENARIOS["steps over three epochs"])
+    rounds = world.checked_rounds()
+    planned = {train.round: train.passes_planned for _, train in world.attempts}
+    for before, content in pairwise(rounds):
+        assert planned[content.round] == pytest.approx(content.totals.passes - before.totals.passes, rel=0.05)

@@ -78,7 +78,8 @@ class SampleLeasing:
         self._evaluators: set[SiteId] = set()
         """Until they are chosen, every site evaluates."""
         self._began_at = NEVER
-        self._passes_planned = 0.0
+        self._passes_planned: dict[int, float] = {}
+        """``Lease.passes``, for the open round and with ``overlap`` for the next."""
         self._outbox.emit(ReadShardSizes(self._job))
 
     @property
@@ -110,6 +111,9 @@ class SampleLeasing:
         self._value, self._is_open, self._began_at = value, False, NEVER
         self._checked, self._void, self._ahead, self._untold = {}, {}, {}, {}
         self._evaluators = set()
+        self._passes_planned = {
+            number: passes for number, passes in self._passes_planned.items() if number >= value.round
+        }
         self._listens_until = min(self._listens_until, now + INVITE_TIMEOUT_S)
 
     def _open_ledger(self, dataset: _Dataset) -> bool:
@@ -245,7 +249,7 @@ class SampleLeasing:
         sites = sorted(sites, key=self._missed.__contains__)
         wanted = sizes.shares(sizes.wanted(sites, present + awaited), ledger.available, awaited)
         mean = sum(map(sizes.used, wanted.values())) / len(wanted)
-        self._passes_planned = mean * (present + awaited) / dataset.order.samples
+        self._passes_planned[round_] = mean * (present + awaited) / dataset.order.samples
         # The last samples of an epoch go to the sites that deliver, so that a site which never does holds none back.
         for has_missed in (False, True):
             ledger.lease(round_, {site: wanted[site] for site in sites if (site in self._missed) == has_missed})
@@ -275,7 +279,9 @@ class SampleLeasing:
         late_s = max(0.0, now - self._began_at)
         ahead, void = self._ahead.get(site, ()), self._void.get(site, b"")
         evaluates = not self._evaluators or site in self._evaluators
-        return Lease(self._round, spans, ahead, late_s, void, self._passes_planned, following, evaluates)
+        # A new aggregator has not planned the leases that its sites have brought along.
+        passes = self._passes_planned.get(self._round) or max(self._passes_planned.values(), default=0.0)
+        return Lease(self._round, spans, ahead, late_s, void, passes, following, evaluates)
 
     def tell(self, now: float, notify: Callable[[SiteId], None]) -> None:
         """Call ``notify`` for the sites that have not been sent their leases."""
