@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import replace
+from itertools import pairwise
 from random import Random
 from statistics import median
 
@@ -69,7 +70,9 @@ def test_two_hundred_sites_with_failures_use_each_sample_once_in_each_epoch():
     assert world.samples(rounds) == whole_passes(data)
     assert len({content.epoch for content in rounds}) > 1, "an aggregator was replaced between two rounds"
     assert sum(bool(content.left_out) for content in rounds) > 1
-    assert len(rounds[0].entries) < max(len(content.entries) for content in rounds) > 100, "sites have joined"
+    counted = [{entry.site for entry in content.entries} for content in rounds]
+    assert max(map(len, counted)) > 100
+    assert any(later - before for before, later in pairwise(counted)), "sites have joined"
     made = sum(map(len, world.evidence.used.values()))
     assert made > whole_passes(data).total(), "updates were lost, and their samples were trained on again"
 

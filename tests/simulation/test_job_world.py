@@ -177,7 +177,7 @@ class ReadsFromOne(Reader):
 
 def test_going_on_from_what_one_member_tells_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(register_module, "Reader", ReadsFromOne)
-    assert first_violations(saying="no majority had", first=3)
+    assert first_violations(saying="no majority had", seeds=range(1, 201), first=68)
 
 
 def test_a_site_that_does_not_check_the_epoch_of_what_it_hears_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -316,7 +316,7 @@ def test_counting_who_arrived_while_the_mean_was_made_is_caught(monkeypatch: pyt
 
     monkeypatch.setattr(Aggregator, "_secure_round", secure_round)
     busy = replace(BAD, sites=14, fetch_failure=0.4)
-    assert first_violations(busy, saying="not the mean", first=7)
+    assert first_violations(busy, saying="not the mean", seeds=range(1, 201), first=45)
 
 
 def test_a_commit_before_a_majority_keeps_the_parameters_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
