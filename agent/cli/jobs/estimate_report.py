@@ -7,7 +7,7 @@ from agent.cli.jobs.round_planning import Basis
 from agent.cli.shared.client import Json
 from agent.cli.shared.output import clean, size
 from agent.logic.federation.planning.exchange_choice import CHOSEN_KEYS
-from agent.logic.federation.planning.round_estimate import estimate_exchange, estimate_round
+from agent.logic.federation.planning.round_estimate import Circumstances, estimate_exchange, estimate_round
 from agent.wire.catalog_documents import UPDATE_BITS, Job
 
 STEPS = ("quantizing", "upload", "averaging", "download", "applying", "commit")
@@ -29,8 +29,24 @@ def report_estimate(job: Job, basis: Basis) -> Json:
         "steps_s": {"training": training_s, **{step: exchange and getattr(exchange, f"{step}_s") for step in STEPS}},
         "sent_bytes": exchange and round(exchange.sent_bytes),
         "received_bytes": exchange and round(exchange.received_bytes),
-        "rests_on": dict(basis.origins),
+        "rests_on": {**basis.origins, **_describe_ranges(job, found)},
     }
+
+
+def _describe_ranges(job: Job, found: Circumstances | None) -> dict[str, str]:
+    """Return why the sites do not share the traffic of the job's ranges equally."""
+    if found is None or job.ranges == 1:
+        return {}
+    reasons = {}
+    if found.count_relayed(found.sites):
+        reasons["relay"] = (
+            f"{found.hidden_sites} sites are behind NAT, and one hub is assumed to relay all ranges between them;"
+            " it is less if they reach each other directly or through several hubs"
+        )
+    if found.metered_sites:
+        owners = found.count_owners(found.sites)
+        reasons["owners"] = f"only {owners} of {found.sites} sites can average ranges, because metered sites get none"
+    return reasons
 
 
 def format_estimate(report: Json) -> Iterator[str]:

@@ -4,7 +4,6 @@ import argparse
 import base64
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from statistics import median_low
 from typing import Any, Final
 
 from agent.cli.jobs.checks_without_data import BuiltModel
@@ -13,6 +12,7 @@ from agent.cli.shared.output import abridged
 from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.federation.planning.exchange_choice import CHOSEN_KEYS, Choice, Keys, choose_exchange, is_negligible
+from agent.logic.federation.planning.link_speeds import judge_links
 from agent.logic.federation.planning.round_estimate import VALUE_BYTES, Circumstances, Links
 from agent.wire.answers.jobs import JobSurvey, MeasuredLinks
 from agent.wire.catalog_documents import EXCHANGE_NOTE_BYTES_MAX, Job
@@ -44,7 +44,6 @@ class Basis:
     found: Circumstances | None
     """None: the model's size is not known."""
     training_s: float | None
-    has_hidden_sites: bool
     has_launcher_sites: bool
     origins: Mapping[str, str]
     """For ``parameters``, ``sites``, ``links`` and ``training``: the figure in words, and where it comes from."""
@@ -75,9 +74,10 @@ def describe_basis(survey: JobSurvey, job: Job, built: BuiltModel, given: GivenF
     sites, of_sites = _count_sites(survey, job)
     links, of_links = _find_links(survey.links, given)
     training_s, of_training = _find_training_s(survey, job, given)
-    found = None if values is None else Circumstances(values, sites, links, tuple(survey.region_sites))
+    restricted = (survey.hidden_sites, survey.metered_sites, survey.hidden_metered_sites)
+    found = None if values is None else Circumstances(values, sites, links, tuple(survey.region_sites), *restricted)
     origins = {"parameters": of_values, "sites": of_sites, "links": of_links, "training": of_training}
-    return Basis(found, training_s, survey.has_hidden_sites, survey.has_launcher_sites, origins)
+    return Basis(found, training_s, survey.has_launcher_sites, origins)
 
 
 def _find_values(survey: JobSurvey, built: BuiltModel, given: GivenFigures) -> tuple[int | None, str]:
@@ -109,12 +109,15 @@ def _find_links(measured: MeasuredLinks | None, given: GivenFigures) -> tuple[Li
     untested = [f"{name} ({why})" for name, why in measured.untested.items()] if measured else []
     where = f"for {abridged(untested, NAMES_SHOWN_MAX)}" if untested else "without two sites to measure between"
     assumption = f"{_format_rate(assumed)} are assumed {where}; give the speed with --link-mbit"
-    if measured is None or not measured.bytes_per_s:
+    if measured is None or not measured.transfers:
         return Links(assumed, assumed), assumption
-    typical, slowest = median_low(measured.bytes_per_s), min(measured.bytes_per_s)
+    speeds = judge_links(measured.transfers)
+    typical, slowest = speeds.typical_bytes_per_s, speeds.slowest.bytes_per_s
+    pair = f"from {speeds.slowest.source} to {speeds.slowest.receiver}"
+    place = f"at {speeds.slowest_site}" if speeds.slowest_site else pair
     origin = (
-        f"links of {_format_rate(typical)} (the slowest {_format_rate(slowest)}) and round trips of"
-        f" {measured.round_trip_s * 1000:.0f} ms, measured at {len(measured.bytes_per_s)} sites"
+        f"links of {_format_rate(typical)} (the slowest {_format_rate(slowest)}, {place}) and round trips of"
+        f" {measured.round_trip_s * 1000:.0f} ms, measured at {speeds.sites} sites"
     )
     if slowest > TRUSTED_MBIT * MBIT_BYTES:
         origin += "; the test may understate such fast links, so give their speed with --link-mbit if you know it"
@@ -151,10 +154,11 @@ def with_chosen_exchange(job: Job, file_keys: Keys, basis: Basis) -> Job:
     """Return the job with the keys that its recipe chooses, and with the reason as its ``exchange_note``."""
     if basis.found is None:
         return _with_note(job, f"chose nothing: {basis.origins['parameters']}")
+    has_hidden_sites = basis.found.hidden_sites > 0
 
     def may_set(keys: Keys) -> bool:
         refused = {*file_keys}
-        if basis.has_hidden_sites:  # all ranges between two of them would pass their relay
+        if has_hidden_sites:  # all ranges between two of them would pass their relay
             refused.add("ranges")
         if basis.has_launcher_sites or basis.training_s is None:  # it costs loss, so no assumption is reason enough
             refused.add("overlap")

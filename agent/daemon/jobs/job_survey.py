@@ -22,7 +22,7 @@ from agent.logic.federation.state.region import region_of
 from agent.logic.membership.member_addresses import is_hidden
 from agent.logic.site.site import Site
 from agent.logic.training.origin_policy import job_origins
-from agent.wire.answers.jobs import EarlierRounds, JobSurvey, MeasuredLinks
+from agent.wire.answers.jobs import EarlierRounds, JobSurvey, MeasuredLinks, MeasuredTransfer
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job
 from agent.wire.documents.kinds import BODIES, capability_for_job
@@ -48,7 +48,9 @@ async def answer_survey(core: Core, figures: TrainingFigures, request: web.Reque
         sites=len(records),
         uncounted_sites=uncounted,
         region_sites=[count for region, count in regions.items() if region is not None],
-        has_hidden_sites=any(map(is_hidden, records.values())),
+        hidden_sites=sum(map(is_hidden, records.values())),
+        metered_sites=sum(record.is_metered for record in records.values()),
+        hidden_metered_sites=sum(is_hidden(record) and record.is_metered for record in records.values()),
         has_launcher_sites=any(record.features & Feature.LAUNCHER for record in records.values()),
         links=await _test_links(core, records) if asked.get("tests_links") and len(records) > 1 else None,
         earlier=await _find_earlier_rounds(core, figures, job),
@@ -85,15 +87,16 @@ async def _test_links(core: Core, records: dict[str, SiteRecord]) -> MeasuredLin
         wait_s=TESTING_S,
     )
     reasons |= dict.fromkeys([*found.failures, *found.not_asked], "the test has failed")
-    speeds = []
-    for name, speed in found.answers.items():
+    transfers, round_trips_s = [], []
+    for name, speed in sorted(found.answers.items()):
         if speed["bytes_per_s"] > 0 and speed["round_trip_s"] >= 0:
-            speeds.append(speed)
+            transfers.append(MeasuredTransfer(source=sources[name], receiver=name, bytes_per_s=speed["bytes_per_s"]))
+            round_trips_s.append(speed["round_trip_s"])
         else:
             reasons[name] = "the test has failed"
     return MeasuredLinks(
-        bytes_per_s=sorted(speed["bytes_per_s"] for speed in speeds),
-        round_trip_s=median(speed["round_trip_s"] for speed in speeds) if speeds else 0.0,
+        transfers=transfers,
+        round_trip_s=median(round_trips_s) if round_trips_s else 0.0,
         untested=dict(sorted(reasons.items())),
     )
 

@@ -505,10 +505,18 @@ class JobDraft(MovedStart):
     warning: str = ""
 
 
+class MeasuredTransfer(JsonObject):
+    """One test of the link between two sites, in one direction."""
+
+    source: str
+    receiver: str
+    bytes_per_s: float
+
+
 class MeasuredLinks(JsonObject):
     """What a sample of a job's sites has just measured."""
 
-    bytes_per_s: list[float]
+    transfers: list[MeasuredTransfer]
     round_trip_s: float
     untested: dict[str, str]
     """Why not, by the site's name."""
@@ -531,7 +539,11 @@ class JobSurvey(JsonObject):
     uncounted_sites: list[str]
     """Those that have not answered."""
     region_sites: list[int]
-    has_hidden_sites: bool
+    hidden_sites: int
+    """Those behind NAT."""
+    metered_sites: int
+    hidden_metered_sites: int
+    """Those that are both."""
     has_launcher_sites: bool
     """Such a site cannot overlap, and the others wait for it."""
     links: MeasuredLinks | None

@@ -43,7 +43,7 @@ def test_the_estimate_rests_on_the_sites_and_on_an_earlier_job(sites: list[Daemo
     assert berlin.get("/1/jobs")["jobs"] == []
     assert first["rests_on"]["sites"] == "2 sites offer the data"
     assert first["rests_on"]["parameters"] == "10,010 parameters travel, counted in the model"
-    assert f"(the slowest {LIMIT_MBIT} Mbit/s)" in first["rests_on"]["links"]
+    assert f"(the slowest {LIMIT_MBIT} Mbit/s, from munich to berlin)" in first["rests_on"]["links"]
     assert (first["round_s"], first["received_bytes"]) == (None, 40_040)
 
     job = berlin.json("job", "submit", str(file))["id"]

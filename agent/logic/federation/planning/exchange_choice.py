@@ -68,7 +68,8 @@ def choose_exchange(job: Job, found: Circumstances, training_s: float, may_set: 
 
 def _list_steps(job: Job, found: Circumstances) -> Iterator[tuple[Keys, float]]:
     """Yield what to add to the steps before, with the gain for which that is worth it."""
-    ranges = count_ranges(replace(job, ranges=RANGES_MAX), found.values, max(found.region_sites, default=found.sites))
+    owners = found.count_owners(max(found.region_sites, default=found.sites))
+    ranges = count_ranges(replace(job, ranges=RANGES_MAX), found.values, owners)
     if ranges > 1:
         yield {"ranges": ranges}, GAIN_MIN
     for bits in (8, 4):

@@ -5,7 +5,7 @@ for its own part. ``benchmarks/bench_estimate.py`` compares the result with real
 """
 
 from dataclasses import fields, replace
-from math import isqrt
+from math import ceil, isqrt
 from typing import Final
 
 from agent.foundation.frozen_struct import Struct
@@ -50,6 +50,22 @@ class Circumstances(Struct):
     links: Links
     region_sites: tuple[int, ...] = ()
     """How many of them each of the job's regions has."""
+    hidden_sites: int = 0
+    """Those behind NAT. One hub is assumed to relay all that they send each other, and to be the busiest site."""
+    metered_sites: int = 0
+    """They average no range."""
+    hidden_metered_sites: int = 0
+    """Those that are both."""
+
+    def count_owners(self, sites: int) -> int:
+        """Return how many of ``sites`` can average a range, if they are as often metered as all sites are."""
+        return max(1, round(sites * (1 - self.metered_sites / self.sites)))
+
+    def count_relayed(self, sites: int) -> float:
+        """Return how many whole updates pass the hub if ``sites`` send each other their ranges."""
+        hidden_owners = self.hidden_sites - self.hidden_metered_sites
+        share_at_hidden_owners = hidden_owners / max(1, self.sites - self.metered_sites)
+        return max(0.0, sites * self.hidden_sites / self.sites - 1) * share_at_hidden_owners
 
 
 class Exchange(Struct):
@@ -121,11 +137,14 @@ def count_ranges(job: Job, values: int, sites: int) -> int:
 
 
 class _Level:
-    """One aggregator with its sites. It trains too, and averages one of the ranges."""
+    """One aggregator with its sites. It trains too, and averages as many of the ranges as any site does."""
 
     def __init__(self, job: Job, found: Circumstances, sites: int) -> None:
         self._job, self._links, self._sites = job, found.links, sites
-        self._ranges = count_ranges(job, found.values, sites)
+        self._ranges = count_ranges(job, found.values, job.ranges)
+        self._own_ranges = ceil(self._ranges / found.count_owners(sites))
+        # A single range is the aggregator's, which accepts connections if any site does.
+        self._relayed_ranges = self._ranges * found.count_relayed(sites) if self._ranges > 1 else 0.0
         self._model_bytes = found.values * VALUE_BYTES
         self._controls = int(job.correction == "scaffold")
         self._state_bytes = self._model_bytes * (STATE_COPIES[job.outer] + self._controls)
@@ -152,13 +171,14 @@ class _Level:
         part_bytes = self._part_bytes()
         has_groups = ranges == 1 and sites > UPDATES_AT_ONE_SITE and not job.robust_rule
         groups = isqrt(sites) if has_groups else 1
-        of_sites = (sites / groups - 1) * part_bytes
+        relayed = self._relayed_ranges * part_bytes
+        of_sites = (sites / groups - 1) * self._own_ranges * part_bytes + relayed
         of_groups = (groups - 1) * self._coded(whole_bytes)
-        averaged = (sites / groups / ranges + groups - 1) * whole_bytes
+        averaged = (sites / groups * self._own_ranges / ranges + groups - 1) * whole_bytes
         return Exchange(
             upload_s=self._transfer_s(of_sites, ranges * part_bytes) + self._transfer_s(of_groups, whole_bytes),
             averaging_s=averaged / AVERAGED_BYTES_PER_S,
-            sent_bytes=(ranges - 1) * part_bytes,
+            sent_bytes=(ranges - self._own_ranges) * part_bytes + relayed,
             received_bytes=of_sites + of_groups,
         )
 
@@ -166,19 +186,20 @@ class _Level:
         """Each site fetches each range from the site that has made it."""
         result_bytes = self._model_bytes * SHARE_OF_BITS[self._job.result_bits]
         range_bytes = result_bytes / self._ranges
-        sent = (self._sites - 1) * range_bytes
+        own_bytes, relayed = self._own_ranges * range_bytes, self._relayed_ranges * range_bytes
+        sent = (self._sites - 1) * own_bytes + relayed
         return Exchange(
-            averaging_s=self._model_bytes / self._ranges / QUANTIZED_BYTES_PER_S,
+            averaging_s=self._model_bytes * self._own_ranges / self._ranges / QUANTIZED_BYTES_PER_S,
             download_s=self._transfer_s(sent, result_bytes),
             sent_bytes=sent,
-            received_bytes=result_bytes - range_bytes,
+            received_bytes=result_bytes - own_bytes + relayed,
         )
 
     def _send_parameters(self) -> Exchange:
         """The aggregator joins the ranges, and gives the result to the committee, from which it spreads."""
         members = len(self._job.committee)
         range_bytes = self._coded(self._model_bytes / self._ranges)
-        joined = (self._ranges - 1) * range_bytes
+        joined = (self._ranges - self._own_ranges) * range_bytes
         kept_bytes = self._kept_bytes()
         to_committee = (members - 1) * kept_bytes
         to_others = self._coded(self._model_bytes) if self._sites > members else 0.0
@@ -186,7 +207,7 @@ class _Level:
         head_start = (members - 1) * self._part_bytes() if self._ranges == 1 else 0.0
         late_s = max(0.0, self._transfer_s(to_others, to_others) - head_start / self._links.typical_bytes_per_s)
         return Exchange(
-            download_s=self._transfer_s(joined, range_bytes) + late_s,
+            download_s=self._transfer_s(joined, self._own_ranges * range_bytes) + late_s,
             commit_s=self._transfer_s(to_committee, kept_bytes),
             sent_bytes=to_committee + to_others * min(1.0, self._sites / members - 1),
             received_bytes=joined,

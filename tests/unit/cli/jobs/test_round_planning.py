@@ -11,7 +11,7 @@ from agent.cli.jobs.estimate_report import format_estimate, report_estimate
 from agent.cli.jobs.round_planning import Basis, GivenFigures, describe_basis, has_choice, with_chosen_exchange
 from agent.drivers.training.job_files import parse_job_file
 from agent.logic.federation.planning.exchange_choice import CHOSEN_KEYS
-from agent.wire.answers.jobs import EarlierRounds, JobSurvey, MeasuredLinks
+from agent.wire.answers.jobs import EarlierRounds, JobSurvey, MeasuredLinks, MeasuredTransfer
 from agent.wire.catalog_documents import Job
 
 FILE = {"name": "lm", "recipe": "causal-lm", "dataset": "texts", "base": "hf:a/b"}
@@ -26,9 +26,19 @@ def job_of(keys: dict[str, Any]) -> Job:
     return with_recipe_name(spec.with_code(bytes(32)).job(identifier="lm-1", committee=COMMITTEE), spec)
 
 
+def ring_of(*mbits: float, untested: dict[str, str] | None = None) -> MeasuredLinks:
+    """Return tests with these results, from site-0 to site-1 and so on, and from the last site to site-0."""
+    transfers = [
+        MeasuredTransfer(source=f"site-{n}", receiver=f"site-{(n + 1) % len(mbits)}", bytes_per_s=mbit * 125_000)
+        for n, mbit in enumerate(mbits)
+    ]
+    return MeasuredLinks(transfers=transfers, round_trip_s=0.01, untested=untested or {})
+
+
 def basis_of(job: Job, mbit: float, built: BuiltModel = MODEL, given: GivenFigures = NOTHING, **more: Any) -> Basis:
-    links = MeasuredLinks(bytes_per_s=[mbit * 125_000] * 8, round_trip_s=0.01, untested={})
-    survey = {"sites": 8, "uncounted_sites": [], "region_sites": [], "has_hidden_sites": False, "links": links}
+    links = ring_of(*[mbit] * 8)
+    survey = {"sites": 8, "uncounted_sites": [], "region_sites": [], "links": links}
+    survey |= {"hidden_sites": 0, "metered_sites": 0, "hidden_metered_sites": 0}
     survey |= {"has_launcher_sites": False, "earlier": None}
     return describe_basis(JobSurvey(**survey | more), job, built, given)
 
@@ -76,7 +86,38 @@ def test_it_chooses_only_what_the_other_keys_allow(keys: dict[str, Any], expecte
 
 
 def test_sites_behind_a_relay_get_no_ranges() -> None:
-    assert "ranges" not in choose({"round_seconds": 300}, 20, has_hidden_sites=True)[0]
+    assert "ranges" not in choose({"round_seconds": 300}, 20, hidden_sites=2)[0]
+
+
+def test_metered_sites_get_no_range() -> None:
+    assert choose({"round_seconds": 300}, 20, metered_sites=2)[0]["ranges"] == 6
+
+
+def test_the_estimate_counts_and_names_the_relay_and_the_metered_sites() -> None:
+    job = job_of(FOUR_BITS)
+    plain = report_estimate(job, basis_of(job, 20, hidden_sites=1))
+    relayed = report_estimate(job, basis_of(job, 20, hidden_sites=3, metered_sites=1))
+    assert relayed["sent_bytes"] > 2 * plain["sent_bytes"]
+    assert not {"relay", "owners"} & plain["rests_on"].keys()
+    said = "\n".join(format_estimate(relayed))
+    assert "3 sites are behind NAT" in said
+    assert "only 7 of 8 sites can average ranges" in said
+
+
+@pytest.mark.parametrize(
+    ("mbits", "said"),
+    [
+        pytest.param((40, 30, 2.02, 1.77), "30 Mbit/s (the slowest 1.77 Mbit/s, at site-3)", id="a slow source"),
+        pytest.param((40, 30, 1.77, 2.02), "30 Mbit/s (the slowest 1.77 Mbit/s, at site-3)", id="a slow receiver"),
+        pytest.param((40, 30, 30, 3), "30 Mbit/s (the slowest 3 Mbit/s, from site-3 to site-0)", id="a slow uplink"),
+        pytest.param((3, 4, 4, 4), "4 Mbit/s (the slowest 3 Mbit/s, from site-0 to site-1)", id="all are slow"),
+    ],
+)
+def test_one_slow_site_is_named_and_does_not_make_the_others_look_slow(mbits: tuple[float, ...], said: str) -> None:
+    basis = basis_of(job_of({}), 0, links=ring_of(*mbits))
+    assert basis.origins["links"].startswith(f"links of {said}")
+    assert basis.found is not None
+    assert basis.found.links.slowest_bytes_per_s == min(mbits) * 125_000
 
 
 def test_a_site_with_a_launcher_cannot_overlap() -> None:
@@ -96,7 +137,7 @@ def test_an_assumed_training_time_is_named_and_never_leads_to_overlap() -> None:
 
 
 def test_a_link_that_is_not_measured_is_never_taken_for_a_fast_one() -> None:
-    links = MeasuredLinks(bytes_per_s=[3e9] * 7, round_trip_s=0.0, untested={"shop": "its link is metered"})
+    links = ring_of(*[24_000] * 7, untested={"shop": "its link is metered"})
     chosen, note = choose({"round_seconds": 300}, 0, links=links)
     assert "update_bits" in chosen
     assert "100 Mbit/s are assumed for shop (its link is metered); give the speed with --link-mbit" in note

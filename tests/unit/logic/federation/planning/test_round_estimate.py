@@ -52,6 +52,24 @@ def test_with_ranges_and_small_results_traffic_does_not_grow_with_the_sites() ->
     assert models(4, ranges=64, **SMALL) == models(4, ranges=4, **SMALL)
 
 
+@pytest.mark.parametrize(("hidden", "metered", "measured_mib"), [(1, 0, 3.6), (2, 1, 5.8), (3, 1, 10.3)])
+def test_it_agrees_with_the_recorded_traffic_of_a_hub(hidden: int, metered: int, measured_mib: float) -> None:
+    found = Circumstances(4_000_000, 5, Links(5e6, 5e6), hidden_sites=hidden, metered_sites=metered)
+    sent_bytes = estimate_exchange(replace(JOB, ranges=5, **SMALL), found).sent_bytes
+    assert sent_bytes / 2**20 == pytest.approx(measured_mib, rel=0.15)
+
+
+def test_only_ranges_at_owners_behind_nat_are_relayed() -> None:
+    def exchange_s(ranges: int, **sites: int) -> float:
+        found = Circumstances(100_000_000, 5, FAST, **sites)
+        return estimate_exchange(replace(JOB, ranges=ranges, **SMALL), found).seconds
+
+    assert exchange_s(5, hidden_sites=3) > exchange_s(5, hidden_sites=1) == exchange_s(5)
+    assert exchange_s(1, hidden_sites=3) == exchange_s(1)
+    both = exchange_s(5, hidden_sites=3, metered_sites=3, hidden_metered_sites=3)
+    assert both == exchange_s(5, metered_sites=3) > exchange_s(5)
+
+
 def test_a_slow_site_delays_only_its_own_transfers() -> None:
     def upload_s(slowest: float) -> float:
         return estimate_exchange(JOB, Circumstances(100_000_000, 11, Links(200e6, slowest))).upload_s
