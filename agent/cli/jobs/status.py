@@ -370,7 +370,10 @@ def _about_metrics(answer: JobSummary) -> Iterator[str]:
     if answer.repeat and privacy and privacy.secure_sum:
         why = "with secure aggregation, only the next cycle does that"
     elif noise is None:
-        why = "no site with data was available, or the code reports no metrics"
+        why = (
+            "no site with data was available, the code reports no finite metrics, or the evaluation failed,"
+            " as when the loss is not finite; `atoll logs` at a site with data shows such a failure"
+        )
     elif noise:
         why = "with epsilon, only the built-in metrics of a classifier leave a site, and none has sent any"
     else:
@@ -408,14 +411,17 @@ def _describe_rows(answer: JobDetails) -> list[str]:
 
 
 def _left_out(rounds: Sequence[RoundOmissions]) -> list[str]:
-    """Sites whose updates were not counted, in how many rounds, and the last reason; then the outliers."""
+    """Sites whose updates were not counted, in how many rounds, and the last reason; then the outliers.
+
+    A round records only the sites that it has expected, so a site that stays away has missed more rounds than these.
+    """
     missed: dict[str, list[str]] = {}
     for row in rounds:
         for update in row.left_out:
             missed.setdefault(update.name, []).append(update.reason)
     outliers = Counter(name for row in rounds for name in row.outliers)
     lines = [
-        f"NOT COUNTED: {clean(name)} was left out of {len(reasons)} of {len(rounds)} rounds"
+        f"NOT COUNTED: {clean(name)} was expected but left out in {len(reasons)} of {len(rounds)} rounds"
         f" (the last time: {clean(reasons[-1])})"
         for name, reasons in sorted(missed.items(), key=lambda site: -len(site[1]))
     ]

@@ -205,7 +205,7 @@ def test_who_took_part_and_was_not_counted_is_said_in_one_line(
 
     monkeypatch.setattr(canned, "job", job)
     canned.changes = [change("finished", 3)]
-    line = "NOT COUNTED: slow was left out of 2 of 3 rounds (the last time: reason 2)"
+    line = "NOT COUNTED: slow was expected but left out in 2 of 3 rounds (the last time: reason 2)"
     assert line in atoll("job", "show", ID).out
     assert line in atoll("job", "watch", ID).out
 
@@ -253,6 +253,7 @@ def test_too_few_rows_do_not_prove_that_nothing_was_learned(canned: "CannedSite"
     [
         (None, RESULT, "the published file was evaluated at no site", "NOISE"),
         (None, None, "no site with data was available", "epsilon"),
+        (None, None, "the loss is not finite; `atoll logs` at a site with data", "epsilon"),
         (9.4, RESULT, "each count of each site is off by about 9 of", "no site with data"),
         (9.4, None, "only the built-in metrics of a classifier", "NOISE"),
         (0.0, None, "no metrics leave a site with unit", "no site with data"),
