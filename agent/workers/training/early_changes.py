@@ -3,6 +3,9 @@
 Each process does that for its own part of a sharded tensor. The sum is rounded to the tensor's type once, like a step
 of training, and the result stays the master copy of a tensor in half precision (``state_dicts``).
 
+A floating-point buffer gets the result alone. It may be a statistic such as a variance: the mean of valid ones is
+valid, but that sum need not be.
+
 The copies are in the host's memory, because training may fill a GPU.
 """
 
@@ -14,7 +17,7 @@ from torch import Tensor, nn
 
 from agent.workers.training.seeding import random_state, restore_random_state
 from agent.workers.training.sharded_tensors import local_values, reshard
-from agent.workers.training.state_dicts import frozen_names, is_shared, shared_state
+from agent.workers.training.state_dicts import floating_buffers, frozen_names, is_shared, shared_state
 
 
 class EarlyChanges:
@@ -34,8 +37,9 @@ class EarlyChanges:
             start = _widened(self._values[name])
             self._values[name] = torch.sub(now.cpu().to(start.dtype), start, out=start)
         load_result()
+        buffers = floating_buffers(self._model)
         for name, result in self._shared().items():
-            self._values[name] = _add(name, result.cpu(), self._values[name])
+            self._values[name] = _copy(result) if name in buffers else _add(result.cpu(), self._values[name])
         yield
         reshard(self._model)
         state = self._model.state_dict()
@@ -79,7 +83,7 @@ def _widened(values: Tensor) -> Tensor:
     return values.to(torch.promote_types(values.dtype, torch.float32) if values.is_floating_point() else torch.int64)
 
 
-def _add(name: str, result: Tensor, change: Tensor) -> Tensor:
+def _add(result: Tensor, change: Tensor) -> Tensor:
     """Return the sum in the result's type, within the values that the tensor may have."""
     total = change.add_(result)
     if result.dtype == torch.bool:
@@ -87,6 +91,4 @@ def _add(name: str, result: Tensor, change: Tensor) -> Tensor:
     if not result.is_floating_point():
         limits = torch.iinfo(result.dtype)
         total.clamp_(limits.min, limits.max)
-    elif name.endswith("running_var"):  # a norm layer takes its root
-        total = torch.where(total > 0, total, result)
     return total.to(result.dtype)

@@ -198,6 +198,14 @@ def frozen_names(model: nn.Module) -> Collection[str]:
     return {name for name, parameter in every if not parameter.requires_grad}
 
 
+def floating_buffers(model: nn.Module) -> dict[str, Tensor]:
+    """Return the floating-point buffers by their names in the state dict, which a wrapped layer may have changed."""
+    buffers = {id(buffer) for buffer in model.buffers() if buffer.is_floating_point()}
+    buffers -= {id(parameter) for parameter in model.parameters()}
+    state = nn.Module.state_dict(model, keep_vars=True)  # the model's own method may not take that argument
+    return {name: tensor for name, tensor in state.items() if id(tensor) in buffers}
+
+
 def is_shared(name: str, share: Sequence[str]) -> bool:
     """Whether the tensor travels; ``share``: patterns of those that do; empty: all."""
     return not share or any(fnmatchcase(name, pattern) for pattern in share)

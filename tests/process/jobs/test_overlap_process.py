@@ -229,6 +229,31 @@ async def test_the_early_steps_are_added_to_the_result_as_in_a_plain_loop(site, 
     assert site.pids == pids, "all processes have dropped the fourth round"
 
 
+@pytest.mark.parametrize("outer", ["none", "nesterov"])
+async def test_a_floating_point_buffer_takes_the_result_and_a_counter_adds_its_early_steps(site, outer):
+    source = """
+class Model(Model):
+    def __init__(self):
+        super().__init__()
+        self.register_buffer("spread", torch.ones(1))
+
+def train(model, data, run):
+    for _ in run.batches(data):
+        model.blocks[0].bias.data -= 1
+        model.spread *= 0.5
+        model.steps += 1
+"""
+    await site.start(source, share=(), outer=outer)
+    site.mean["spread"] *= np.float32(0.5)  # less than the early steps take away
+    with site.base.open("wb") as file:
+        write(Parameters(parse(site.first.read_bytes()).label, site.mean), file)
+    await site.until_paused()
+    values = values_of(await site.train(2, site.base))
+    assert values["spread"] == site.mean["spread"] * 0.5 ** (STEPS - EARLY_STEPS)
+    assert values["steps"] == site.mean["steps"].round() + STEPS
+    assert ["'spread'" in line for line in site.lines("warning: training")] == ([] if outer == "none" else [True])
+
+
 async def test_a_trainer_waits_at_its_share_suspended_and_outside_every_limit(site, trainers):
     await site.start(TELLING.replace("MORE", ""))
     await site.until_paused()
