@@ -110,7 +110,8 @@ def test_a_damaged_base_at_either_end_costs_only_bytes(cluster: Cluster, version
     logged, earlier = len(receiver.log()), list(cluster.sites[damaged].state_dir.glob("blobs/data/*"))
     for blob in earlier:
         with blob.open("r+b") as file:
-            for at in range(MODEL_BYTES // 2, blob.stat().st_size, 100_000):
+            # Nearly all of it: on a busy machine coding does not pay, and only a few chunks are coded for a trial.
+            for at in range(MODEL_BYTES // 32, blob.stat().st_size, 100_000):
                 file.seek(at + version * 16)
                 file.write(b"damage")
     cluster.travelled(0, version, trained(version), 1)

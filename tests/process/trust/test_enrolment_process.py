@@ -64,7 +64,9 @@ def sites() -> Iterator[list[Daemon]]:
         berlin.cli("issuer", "add", "paris", "--passphrase-file", str(berlin.folder / "passphrase"))
         wait_for(lambda: all(len(issuers(site)) == 2 for site in every), 30, "two issuers", every)
         yield every
-        assert not [site.name for site in every if "Traceback" in site.log()]
+        for site in every:
+            _, found, rest = site.log().partition("Traceback")
+            assert not found, f"{site.name}: {found}{rest[:4000]}"
 
 
 @pytest.fixture
