@@ -87,11 +87,11 @@ class ExchangeWorld(JobWorld):
             names[content.parameters] = ("parameters", content.round)
             names[content.result.state] = ("state", content.round)
             names |= {part.digest: ("result", content.round) for part in content.result.ranges}
-        fetched = (one.digest for one in self.evidence.transfers if one.target == site.index)
+        fetched = (sent.digest for sent in self.evidence.transfers if sent.target == site.index)
         return [names[digest] for digest in fetched if digest in names]
 
     def transfers(self, *kinds):
-        return [one for one in self.evidence.transfers if self.evidence.blobs[one.digest].startswith(kinds)]
+        return [sent for sent in self.evidence.transfers if self.evidence.blobs[sent.digest].startswith(kinds)]
 
     def full_fetches(self):
         """How often each site has fetched a round's parameters or state."""

@@ -45,7 +45,7 @@ def test_no_site_fetches_a_rounds_parameters_and_each_range_comes_once_from_its_
         for site in world.sites
         if site.id != part.site
     ]
-    assert sorted((one.source, one.target, one.digest) for one in world.transfers(RESULT)) == sorted(expected)
+    assert sorted((sent.source, sent.target, sent.digest) for sent in world.transfers(RESULT)) == sorted(expected)
     assert world.evidence.leftovers == []
 
 
@@ -70,7 +70,7 @@ def test_only_results_travel_between_regions_until_the_sites_evaluate():
     world = ExchangeWorld(1, replace(SMALL, sites=9, regions=2))
     rounds = world.checked_rounds()
     made = {blob for content in rounds for blob in content.result.after} - {rounds[-1].parameters}
-    between = [one for one in world.evidence.transfers if world.region(one.source) != world.region(one.target)]
+    between = [sent for sent in world.evidence.transfers if world.region(sent.source) != world.region(sent.target)]
     assert made.isdisjoint(transfer.digest for transfer in between)
     assert world.evidence.leftovers == []
 
@@ -122,8 +122,8 @@ def test_the_delegate_of_a_region_that_joins_fetches_a_slow_snapshot_only_once()
     assert region.name in {entry.region for entry in rounds[-1].entries}
     made = {blob for content in rounds[:-1] for blob in content.result.after}
     inside = {site.index for site in sites}
-    fetched = [one for one in world.transfers(*FULL) if one.target in inside and one.source not in inside]
-    times = Counter((one.target, one.digest) for one in fetched if one.digest in made)
+    fetched = [sent for sent in world.transfers(*FULL) if sent.target in inside and sent.source not in inside]
+    times = Counter((sent.target, sent.digest) for sent in fetched if sent.digest in made)
     assert {digest for _, digest in times} == set(rounds[7].result.after)
     assert set(times.values()) == {1}
 

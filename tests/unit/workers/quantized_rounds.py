@@ -104,13 +104,13 @@ def aggregate_ranges(job: Job, round_: int, base: bytes, updates: Sequence[tuple
 
 
 def join(job: Job, round_: int, base: bytes, ranges: Sequence[bytes]) -> bytes:
-    inputs = [(IncludeRange(), one) for one in ranges]
+    inputs = [(IncludeRange(), part) for part in ranges]
     return _compute(BeginMean(job, round=round_), base, inputs, JoinRanges(), b"")[0]
 
 
 def apply(job: Job, round_: int, base: bytes, ranges: Sequence[bytes], state: bytes = b"") -> tuple[bytes, bytes]:
     """The parameters and the state."""
-    inputs = [(IncludeRange(), one) for one in ranges]
+    inputs = [(IncludeRange(), part) for part in ranges]
     return _compute(BeginMean(job, round=round_), base, inputs, ApplyRanges(), state)
 
 

@@ -131,7 +131,7 @@ def test_a_range_may_cover_nothing_but_the_header() -> None:
     base = drawn(1, {f"{number:0400}": (2, 3) for number in range(700)})
     job = replace(SMALL, ranges=2)
     ranges = aggregate_ranges(job, 1, base, updates_of(job, base))
-    assert [len(one) == HEADER_BYTES for one in ranges] == [True, False]
+    assert [len(part) == HEADER_BYTES for part in ranges] == [True, False]
     assert apply(job, 1, base, ranges) == apply(SMALL, 1, base, [aggregate(SMALL, 1, base, updates_of(SMALL, base))])
 
 
