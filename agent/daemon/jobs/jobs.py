@@ -135,7 +135,7 @@ class AdminJobs:
         """How fast the jobs train."""
         from agent.daemon.jobs.training_figures import TrainingFigures  # noqa: PLC0415 - only for a site with a job
 
-        return TrainingFigures(self._blobs, self._name)
+        return TrainingFigures(self._blobs, self._name, self._site.planner.record)
 
     async def jobs(self, age_s: float = LIST_AGE_S) -> list[JobRow]:
         """Every training job of the catalog, as it was at most ``age_s`` ago."""

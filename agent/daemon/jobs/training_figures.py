@@ -23,6 +23,7 @@ from agent.logic.federation.training_pace import (
     recent_work,
 )
 from agent.wire.answers.jobs import Curves, JobCurves, Rates, RoundFigures, RoundRow, SiteFigures, TimeShares, Training
+from agent.wire.membership_records import SiteRecord
 from agent.wire.messagepack_codec import unpack
 
 UPDATES_KEPT = 50_000
@@ -35,9 +36,11 @@ POINTS_MIN = 10
 class TrainingFigures:
     """The training figures of the jobs that one site knows."""
 
-    def __init__(self, blobs: BlobStore, name: Callable[[SiteId], str]) -> None:
-        """``name`` returns a site's name."""
-        self._blobs, self._name = blobs, name
+    def __init__(
+        self, blobs: BlobStore, name: Callable[[SiteId], str], record: Callable[[SiteId], SiteRecord | None]
+    ) -> None:
+        """``name`` returns a site's name, and ``record`` its record if it is a member."""
+        self._blobs, self._name, self._record = blobs, name, record
         self._kept: OrderedDict[Digest, RoundWork] = OrderedDict()
         self._updates_kept = 0
         self._last_curves: tuple[object, JobCurves] | None = None
@@ -108,7 +111,9 @@ class TrainingFigures:
         pace, in_region = measure(rounds, lengths_s(rounds)), measure(of_region, lengths_s(of_region))
         training = Training.merge(self._figures(pace, rounds[-1]))
         training.sites = [*self._sites_with_time_shares(pace.sites), *self._sites_with_time_shares(in_region.sites)]
-        training.hint = hint_on_waiting(machine.job, in_region if of_region else pace)
+        waiting = in_region if of_region else pace
+        records = [record for site in waiting.sites if (record := self._record(site.site)) is not None]
+        training.hint = hint_on_waiting(machine.job, waiting, records)
         final = machine.value.final if machine.value else None
         training.held_out_loss = dict(final.all_metrics).get("loss") if final else rounds[-1].held_out_loss
         return training
