@@ -434,7 +434,9 @@ class PrivacyLedgers(Ledgers):
                     error.is_final = True  # another attempt would take the budget of the last round
             raise
         if not job.privacy.epsilon:
-            await self._note_exact(job.dataset, job, updates=1, evaluations=1)
+            # Only some sites evaluate a shared dataset in each round; the others report just their time.
+            has_evaluated = not job.leases_samples or any(name != "train_s" for name, _ in trained.metrics)
+            await self._note_exact(job.dataset, job, updates=1, evaluations=int(has_evaluated))
             return trained
         await settle()
         found = await self._paid_metrics(job, EvaluateReply(trained.metrics, trained.counts))

@@ -255,6 +255,18 @@ async def test_old_accounts_are_merged_without_a_refund(store: Store, monkeypatc
     assert spent(ledgers) == pytest.approx(spent(unmerged))
 
 
+async def test_a_round_in_which_other_sites_evaluate_a_shared_dataset_counts_no_evaluation() -> None:
+    shared, ledgers = replace(JOB, dataset="shared:d", shared_data=bytes(32)), played_ledgers({})
+
+    async def only_train(_pay: Pay) -> TrainingResult:
+        return replace(TRAINED, metrics=(("train_s", 1.0),), counts=None)
+
+    await attempt(ledgers, shared)
+    await ledgers.paid_update(shared, only_train)
+    account = ledgers.ledger(shared.dataset).accounts[shared.id]
+    assert (account.updates, account.evaluations) == (2, 1)
+
+
 async def test_a_plain_job_is_counted_and_never_passes_a_budget() -> None:
     plain, disk = replace(JOB, dataset="d"), PlayedStore()
     ledgers = played_ledgers({"d": DatasetSection(Path("/d"))}, disk)
