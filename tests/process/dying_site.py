@@ -62,6 +62,17 @@ def name_of_event(event: events.JobEvent) -> str:
             return type(event).__name__
 
 
+def note_what_is_made(event: events.JobEvent, name: str) -> None:
+    if isinstance(event, events.Trained):
+        note("trained", round=event.round, blobs=[blob.hex() for blob in (event.update, *event.parts)])
+    if name == "has done AggregateRange":
+        note("averaged", blob=event.digest.hex())
+    if name == "has done ApplyResult":
+        shutil.copyfile(runners[0]._blobs.path(event.digest), PLAN / f"{os.getpid()}.part")
+        (PLAN / f"{os.getpid()}.part").replace(PLAN / event.digest.hex())
+        note("computed", round=works[event.token].round, parameters=event.digest.hex(), state=event.carried.hex())
+
+
 def stepping(machine: JobMachine, event: events.JobEvent, now: float) -> list[events.JobEffect]:
     """Die before an event has any effect, or before any effect of it is carried out."""
     round_ = machine.value.round + 1 if machine.value else 0
@@ -72,12 +83,7 @@ def stepping(machine: JobMachine, event: events.JobEvent, now: float) -> list[ev
     reach(round_, role, name)
     if name == "has sent Keep":
         kept_rounds.add(round_)
-    if isinstance(event, events.Trained):
-        note("trained", round=event.round)
-    if name == "has done ApplyResult":
-        shutil.copyfile(runners[0]._blobs.path(event.digest), PLAN / f"{os.getpid()}.part")
-        (PLAN / f"{os.getpid()}.part").replace(PLAN / event.digest.hex())
-        note("computed", round=works[event.token].round, parameters=event.digest.hex(), state=event.carried.hex())
+    note_what_is_made(event, name)
 
     effects = step(machine, event, now)
     if machine.value and machine.value.round == round_:

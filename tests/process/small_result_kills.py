@@ -54,12 +54,12 @@ class Fleet:
         start_together(*sites)
         self.identities |= {site.name: site.get("/1/status")["site"] for site in sites}
 
-    def submit(self, rounds: int, held: Sequence[int] = (), **keys: object) -> None:
+    def submit(self, rounds: int, held: Sequence[int] = (), source: str = CODE, **keys: object) -> None:
         """No site trains the rounds ``held`` before ``release``."""
         for round_ in held:
             (self.plan / f"{round_} held").touch()
         folder, keys = self.sites[0].folder, KEYS | keys | {"rounds": rounds}
-        (folder / "main.py").write_text(CODE)
+        (folder / "main.py").write_text(source)
         (folder / "job.toml").write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items()))
         self.job, self.rounds = self.sites[0].json("job", "submit", str(folder / "job.toml"))["id"], rounds
 

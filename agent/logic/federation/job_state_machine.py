@@ -531,7 +531,8 @@ class JobMachine:
             return "update"
         if any(digest == copy.digest for copy in self._submitted):
             return "submitted"
-        return "rounds" if self.needs(digest) else ""
+        records = (committed.contributions for committed in self.history.rounds.values())
+        return "rounds" if self.needs(digest) or digest in records else ""
 
     def references(self) -> References:
         """All blobs that matter to this job, whether they are here or not.

@@ -505,6 +505,15 @@ def test_a_finished_job_completes_its_history_after_a_restart() -> None:
     assert not any(isinstance(committed, CommittedRound) for committed in bench.machine.history.rounds.values())
 
 
+def test_the_audit_log_can_name_the_record_of_any_round() -> None:
+    first, _, one = contributions(1)
+    second, _, two = contributions(2, first)
+    held = value(round=2, state="finished", parameters=digest("p2"), contributions=second)
+    rounds = (CommittedRound(first, one), CommittedRound(second, two))
+    bench = Bench(job(rounds=2), restored=restored(held, rounds=rounds)).start()
+    assert [*map(bench.machine.content_of, (first, second, digest("other")))] == ["rounds", "rounds", ""]
+
+
 def test_labels_go_out_after_a_restart_even_if_the_job_is_over() -> None:
     first, _, one = contributions(1)
     held = value(round=1, state="finished", parameters=digest("p1"), contributions=first)
