@@ -10,7 +10,7 @@ DIGEST_CHARS_SHOWN = 16
 
 
 def audit(args: argparse.Namespace) -> int:
-    """Print what became of each update of this site; 1 if a round is wrong."""
+    """Print what became of each update of this site; 1 if a round is wrong or cannot be verified."""
     answer = InclusionReport.read(admin_client(args).for_job(args.job).get(f"/1/jobs/{args.job}/audit"))
     if args.json:
         print_json(answer)
@@ -31,12 +31,10 @@ def audit(args: argparse.Namespace) -> int:
             )
             for row in answer.rows
         ],
-        nothing="This site has made no update for the job.",
+        nothing=f"This site has {'no record of an' if answer.findings else 'made no'} update for the job.",
     )
     for finding in answer.findings:
-        print(f"WRONG: {clean(finding)}")
-    if any(finding.endswith("has no record of") for finding in answer.findings):
-        print("A site that was restored from a backup has no record of the updates that it made after that backup.")
+        print(f"{'NOT VERIFIED' if finding in answer.unverifiable else 'WRONG'}: {clean(finding)}")
     print(f"{answer.checked} of {answer.round} committed rounds checked, each from its bytes")
     return 1 if answer.findings else 0
 

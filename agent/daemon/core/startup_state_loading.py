@@ -28,6 +28,7 @@ from agent.logic.catalog.rollout import FAILED_COUNTS_KEY, OBSERVATION_KEY, Roll
 from agent.logic.catalog.rollout_checks import NO_COUNTS, RequestCounts
 from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.logic.federation.job_state_machine import Restored
+from agent.logic.federation.record_losses import RecordLoss
 from agent.logic.federation.rounds.participant import COUNTS_KEY, DATA_KEY, WORK_KEY, Update, UpdateWork
 from agent.logic.federation.standby import RECOVERY_KEY, RecoveryState
 from agent.logic.federation.state import tombstone
@@ -83,6 +84,7 @@ async def raise_boot_epoch(store: Store, me: SiteId, *, has_joined_again: bool =
         writes.append(Put("meta", {"key": VOTING_BARRED_KEY, "value": f"{me.hex()} {wall():%Y-%m-%d}"}))
         writes.append(Put("meta", {"key": LOSS_KEY, "value": last + jump}))
         writes.append(await_witnesses(0))
+        writes.append(RecordLoss(0.0, wall_s()).row())
         writes.append(Delete("meta", (FINDING,)))
     if store.findings or (has_joined_again and not last):
         writes.append(lost_at(wall_s()))
@@ -128,6 +130,7 @@ async def mark_restored(
             Put("meta", {"key": VOTING_BARRED_KEY, "value": barred}),
             Put("meta", {"key": LOSS_KEY, "value": epoch}),
             lost_at(wall_s()),
+            RecordLoss(made_at, wall_s()).row(),
             await_witnesses(made_at if awaited is None else float(awaited)),
             *continued,
             *await _note_usage_epoch(store, epoch),

@@ -17,6 +17,7 @@ from agent.drivers.database.store import Store
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest
 from agent.logic.federation.inclusion_audit import RegionAudit, UpdateOutcome, verify, verify_region
+from agent.logic.federation.record_losses import RECORD_LOSS_KEY, read_loss
 from agent.logic.federation.rounds.participant import Update
 from agent.logic.federation.state.events import Observed
 from agent.wire.answers.jobs import AuditedUpdate, InclusionReport
@@ -41,7 +42,9 @@ class AdminInclusionAudit:
         me, value = self._site.me, machine.value  # now, because this site may lack the list of a later round
         rows = await read_rows(self._store, "SELECT * FROM updates WHERE job = ?", machine.job.id)
         updates = [Update(row["round"], Digest(row["base"]), Digest(row["digest"]), row["samples"], ()) for row in rows]
-        found = await asyncio.to_thread(verify, me, value, self._read, updates, machine.job.staleness_max)
+        rows = await read_rows(self._store, "SELECT key, value FROM meta WHERE key LIKE ?", f"{RECORD_LOSS_KEY}%")
+        losses = [read_loss(row["key"], row["value"]) for row in rows]
+        found = await asyncio.to_thread(verify, me, value, self._read, updates, machine.job.staleness_max, losses)
         above = None
         if region is not None:
             name = self._site.identity.claims.region
@@ -52,6 +55,7 @@ class AdminInclusionAudit:
             round=0 if value is None else value.round,
             checked=found.rounds,
             findings=[*found.findings, *(above.findings if above else ())],
+            unverifiable=[*found.unverifiable],
             rows=[self._audit_row(row, above) for row in found.rows],
         )
 

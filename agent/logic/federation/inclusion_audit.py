@@ -8,11 +8,13 @@ can leave an update out, which shows, but it cannot claim to have counted it.
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
+from math import inf
 from typing import Literal
 
 from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
+from agent.logic.federation.record_losses import RecordLoss
 from agent.logic.federation.rounds.participant import Update
 from agent.logic.federation.rounds.update_weighting import made_for
 from agent.logic.federation.state.job_register_transitions import Contribution, Contributions, JobValue, blob_digest
@@ -48,6 +50,8 @@ class UpdateAudit(Struct):
     """Problems found; empty if every committed round matches its digest and follows from the one before."""
     rounds: int
     """Committed rounds that were checked."""
+    unverifiable: tuple[str, ...] = ()
+    """Those of ``findings`` that say only that this site has lost the records to compare a round with."""
 
 
 def verify(
@@ -56,6 +60,7 @@ def verify(
     read: Callable[[Digest], bytes | None],
     updates: Sequence[Update],
     staleness_max: int = 0,
+    losses: Sequence[RecordLoss] = (),
 ) -> UpdateAudit:
     """Follow the committed rounds back to the first, and look for this site's updates in them.
 
@@ -65,20 +70,30 @@ def verify(
         read: the bytes of a blob; None if it is not here.
         updates: what this site made, by its own records; the last of each round.
         staleness_max: how many rounds late the job may count an update.
+        losses: the periods from which ``updates`` may be missing.
     """
     chain, findings = _chain(value, read)
     committed = 0 if value is None else value.round
     own = {update.round: update for update in updates}
     seen: Counter[tuple[str, Digest]] = Counter()
     counted: dict[Digest, int] = {}
+    unverifiable: list[str] = []
     for number, content in sorted(chain.items()):
         for entry in content.entries:
             # Two sites with the same data may make the same bytes.
             seen[entry.region or entry.site.hex(), entry.update] += 1
             if entry.site == me and not entry.region:
                 counted.setdefault(entry.update, number)
-                update = own.get(made_for(entry, number))
-                findings += _compared(number, content, entry, update, staleness_max)
+                meant_for = made_for(entry, number)
+                update = own.get(meant_for)
+                if not 0 <= number - meant_for <= staleness_max:
+                    findings.append(f"round {number} counts an update for round {entry.round}, which the job forbids")
+                elif update is not None and update.digest == entry.update:
+                    findings += _compared(number, content, entry, update)
+                elif (loss := _find_loss(losses, chain.get(meant_for - 1), content)) is not None:
+                    unverifiable.append(f"this site cannot vouch for its update in round {number}: {loss.describe()}")
+                else:
+                    findings.append(f"round {number} counts an update that this site has no record of")
     is_training = value is not None and value.state == "running"
     decided = committed - staleness_max if is_training else committed
     rows = tuple(
@@ -88,7 +103,20 @@ def verify(
     findings += [
         f"update {update.hex()[:16]} was counted {times} times" for (_, update), times in seen.items() if times > 1
     ]
-    return UpdateAudit(rows, (*findings, *_samples_counted_twice(chain)), len(chain))
+    findings += _samples_counted_twice(chain)
+    return UpdateAudit(rows, (*findings, *unverifiable), len(chain), tuple(unverifiable))
+
+
+def _find_loss(
+    losses: Sequence[RecordLoss], before: Contributions | None, counting: Contributions
+) -> RecordLoss | None:
+    """Return a loss that can include an update which was made between the ends of these two rounds.
+
+    A time that is not known, as with an aggregator of an older release, rules out no loss.
+    """
+    earliest_s = before.at_ms / 1000 if before is not None else 0.0
+    latest_s = counting.at_ms / 1000 or inf
+    return next((loss for loss in losses if loss.since_s <= latest_s and earliest_s <= loss.until_s), None)
 
 
 def _samples_counted_twice(chain: Mapping[int, Contributions]) -> list[str]:
@@ -199,14 +227,8 @@ def _row(update: Update, counted_in: int, chain: Mapping[int, Contributions], de
     )
 
 
-def _compared(
-    number: int, content: Contributions, entry: Contribution, update: Update | None, staleness_max: int
-) -> list[str]:
+def _compared(number: int, content: Contributions, entry: Contribution, update: Update) -> list[str]:
     """Compare what a round says of this site's update with this site's records."""
-    if not 0 <= number - made_for(entry, number) <= staleness_max:
-        return [f"round {number} counts an update for round {entry.round}, which the job forbids"]
-    if update is None or update.digest != entry.update:
-        return [f"round {number} counts an update that this site has no record of"]
     found = []
     if update.samples != entry.samples:
         found.append(f"round {number} counts {entry.samples} samples of this site, which had {update.samples}")

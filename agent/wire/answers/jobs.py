@@ -602,4 +602,6 @@ class InclusionReport(JsonObject):
     checked: int
     findings: list[str]
     """Empty if all is sound."""
+    unverifiable: Sequence[str] = ()
+    """Those of ``findings`` that show no fault of the job: this site has lost its records, as by a restore."""
     rows: list[AuditedUpdate]

@@ -146,6 +146,6 @@ def test_a_pause_and_a_restore_change_no_round(overlap: float) -> None:
         restored.start().wait_ready()
         fleet.release(5)
         fleet.check_with_numpy(fleet.finish(restored))
-        findings = restored.get(f"/1/jobs/{fleet.job}/audit")["findings"]
-        assert findings[-1] == "round 4 counts an update that this site has no record of"
-        assert "restored from a backup" in restored.cli("job", "audit", fleet.job, ok=False).stdout
+        audited = restored.cli("job", "audit", fleet.job, ok=False)
+        assert (audited.returncode, "WRONG" in audited.stdout) == (1, False)
+        assert "NOT VERIFIED: this site cannot vouch for its update in round 4: it was restored on" in audited.stdout

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from agent.foundation.ids import Digest
 from agent.logic.federation.inclusion_audit import UpdateAudit, verify, verify_region
+from agent.logic.federation.record_losses import RecordLoss
 from agent.logic.federation.rounds.participant import Update
 from agent.logic.federation.state.job_register_transitions import (
     Contribution,
@@ -80,6 +81,25 @@ def test_a_chain_that_skips_a_round_is_told() -> None:
 def test_a_round_that_counts_what_this_site_never_made_is_told() -> None:
     (finding,) = found(SECOND, BLOBS, MINE[1:]).findings
     assert finding == "round 1 counts an update that this site has no record of"
+
+
+def test_a_loss_of_records_explains_only_the_updates_of_its_time() -> None:
+    def audit(loss: RecordLoss, updates: list[Update], hour_ms: int = 3_600_000) -> UpdateAudit:
+        """Round n ends at n o'clock."""
+        last, blobs = a_chain(*(replace(contributions(n, None, entry(n))[2], at_ms=n * hour_ms) for n in range(1, 5)))
+        return verify(ME, committed(4, last), blobs.get, updates, losses=[loss])
+
+    restore = RecordLoss(1.5 * 3600, 2.5 * 3600)
+    why = "it was restored on 1970-01-01 02:30 UTC from a backup of 1970-01-01 01:30 UTC"
+    lost = tuple(f"this site cannot vouch for its update in round {n}: {why}" for n in (2, 3))
+    wrong = tuple(f"round {n} counts an update that this site has no record of" for n in (1, 4))
+    made_again = replace(MINE[2], digest=digest("again"))
+    for updates in ([], [made_again]):
+        assert (audit(restore, updates).findings, audit(restore, updates).unverifiable) == ((*wrong, *lost), lost)
+    assert audit(restore, MINE).unverifiable == ()
+    assert len(audit(restore, [], hour_ms=0).unverifiable) == 4, "an older aggregator records no time"
+    (damage,) = audit(RecordLoss(0.0, 1800.0), []).unverifiable
+    assert damage.endswith("round 1: its database was found damaged on 1970-01-01 00:30 UTC")
 
 
 def test_samples_and_parameters_are_compared() -> None:
