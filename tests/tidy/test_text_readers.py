@@ -196,7 +196,7 @@ MACHINES = {
     "daemon/jobs/results.py": {"AdminJobResults.checkpoint", "AdminJobResults.checkpoint_folder"},  # blobs
     "daemon/jobs/training_figures.py": {"TrainingFigures._read_files"},  # blobs
     "daemon/core/called_models.py": {"_called_by"},  # a blob
-    "cli/jobs/dry_run_simulation.py": {"JobDryRun.printed"},  # a trainer's log
+    "cli/jobs/dry_run_simulation.py": {"JobDryRun._keep", "JobDryRun.printed"},  # parameters, a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
     "features/streams/drivers/outbox.py": {"Outbox.after"},
     "features/streams/workers/sources/connector.py": {"open_camera.opened"},

@@ -48,6 +48,8 @@ class BuiltModel:
     """The parameters that travel."""
     origin: str = "counted in the model"
     """How they were found, or why they were not."""
+    buffer_values: int = 0
+    """Those of them that are in buffers."""
 
 
 def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, has_kind: bool = False) -> BuiltModel:
@@ -72,7 +74,9 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
                 if error.cause == "code" and not any(attribute in why for attribute in OF_MACHINE):
                     raise UsageError(why) from None
             else:
-                return BuiltModel(spec.publish_as or built.kind, built.size.shared_values)
+                return BuiltModel(
+                    spec.publish_as or built.kind, built.size.shared_values, buffer_values=built.size.buffer_values
+                )
     if code.has_base_folder and spec.publish and not has_kind and not code.has_predict:
         remedy = install_advice("train") if lacking(_BUILDERS, version_of) else "correct that"
         remedy = remedy if IS_LINUX else "submit it from a machine with Linux"

@@ -17,6 +17,7 @@ from agent.cli.jobs.dry_run_rounds import DryRunRounds, site_id, weights_of
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
 from agent.drivers.hardware.detect import read_psutil
 from agent.drivers.hardware.sysfs_facts import read_facts
+from agent.drivers.model_files.untied_parameters import untied
 from agent.drivers.training.aggregation_process import Aggregated, WeightedUpdate
 from agent.drivers.training.code_resource_monitor import CodeLimits
 from agent.drivers.training.model_limits import DERIVED_LIMITS
@@ -326,7 +327,9 @@ class JobDryRun:
 
     def _keep(self, name: str, path: Path) -> None:
         self.files[name] = self._folder / name
-        shutil.copyfile(path, self.files[name])
+        content = untied(path) if self._code else None
+        with path.open("rb") if content is None else content.open() as source, self.files[name].open("wb") as copy:
+            shutil.copyfileobj(source, copy)
 
     def printed(self, site: int) -> str:
         """What the code has printed at a site, warnings and tracebacks included."""

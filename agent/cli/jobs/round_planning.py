@@ -75,7 +75,10 @@ def describe_basis(survey: JobSurvey, job: Job, built: BuiltModel, given: GivenF
     links, of_links = _find_links(survey.links, given)
     training_s, of_training = _find_training_s(survey, job, given)
     restricted = (survey.hidden_sites, survey.metered_sites, survey.hidden_metered_sites)
-    found = None if values is None else Circumstances(values, sites, links, tuple(survey.region_sites), *restricted)
+    found = None
+    if values is not None:
+        buffer_share = built.buffer_values / built.values if built.values else 0.0
+        found = Circumstances(values, sites, links, tuple(survey.region_sites), *restricted, buffer_share)
     origins = {"parameters": of_values, "sites": of_sites, "links": of_links, "training": of_training}
     return Basis(found, training_s, survey.has_launcher_sites, origins)
 

@@ -172,7 +172,7 @@ class AdminJobResults:
         return replace(latest, content=content, file=path.open("rb", buffering=0))
 
     async def _parameters(self, machine: JobMachine, digest: Digest) -> Path:
-        """As ``_here``, with each name of a tied weight, and with an error that says how to get parameters back."""
+        """As ``_here``, in the form for users (``untied``), and with an error that says how to get parameters back."""
         from agent.daemon.jobs.tied_weights import store_untied  # noqa: PLC0415 - loaded on first use
 
         try:

@@ -1,4 +1,4 @@
-"""Gives users a result that has tied weights under each name, although they have travelled once."""
+"""Gives users a result that has tied weights under each name, although they have travelled once, and no markers."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -14,7 +14,7 @@ from agent.foundation.ids import Digest
 
 
 async def store_untied(blobs: BlobStore, parameters: Digest) -> Digest:
-    """Return the blob that has these held parameters with each name of a tied weight, which may be the same one."""
+    """Return the blob that has these held parameters as ``untied`` makes them, which may be the same one."""
     content = await asyncio.to_thread(untied, blobs.path(parameters))
     if content is None:
         return parameters

@@ -5,7 +5,7 @@ Source: https://github.com/huggingface/safetensors, README "Format".
 
 import json
 import math
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Final
 
 from agent.foundation.errors import Malformed
@@ -20,10 +20,37 @@ CONTROL: Final = "~control/"
 TIED: Final = " tied to "
 """A further name of a tied weight is an empty tensor, ``NAME tied to FIRST``, in a job with ``ties_once``. Rules and
 protections of every release pass it on like any tensor."""
+BUFFER: Final = " is a buffer"
+"""In a job that ``marks_buffers``, the empty tensor ``NAME is a buffer`` makes the tensor ``NAME`` a statistic."""
+NORM_STATISTICS: Final = ("running_mean", "running_var", "num_batches_tracked")
+"""Last parts of the names that PyTorch gives to the buffers of its normalization layers."""
 ALIGNMENT: Final = 8
 """The header is padded with spaces so that tensors are aligned in a mapped file."""
 LENGTH_BYTES: Final = 8
 """Size of the header's length, little endian, which comes first."""
+
+
+def is_marker(name: str) -> bool:
+    """Whether a tensor only says something about another one, and so belongs in no model and no user's file."""
+    return TIED in name or name.endswith(BUFFER)
+
+
+def is_statistic(name: str, names: Container[str]) -> bool:
+    """Whether a tensor of the parameters with these ``names`` is not learned, and so becomes the sites' plain mean.
+
+    An outer step or rounding could make a variance negative, or a counter wrong.
+    """
+    return is_marked_buffer(name, names) or is_norm_statistic(name)
+
+
+def is_marked_buffer(name: str, names: Container[str]) -> bool:
+    """See ``BUFFER``."""
+    return name + BUFFER in names
+
+
+def is_norm_statistic(name: str) -> bool:
+    """Whether every release recognizes a statistic by this name."""
+    return name.rpartition(".")[2] in NORM_STATISTICS
 
 
 def header_of(label: str, shapes: Mapping[str, tuple[int, ...]], **metadata: str) -> tuple[bytes, int]:

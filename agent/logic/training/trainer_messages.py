@@ -417,6 +417,8 @@ class ModelSize(Struct):
     trained_bytes: Counter = 0
     """In the model's own types."""
     frozen_bytes: Counter = 0
+    buffer_values: Counter = 0
+    """Those of ``shared_values`` that are in buffers."""
 
     @property
     def training_bytes(self) -> int:

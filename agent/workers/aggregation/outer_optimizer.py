@@ -3,22 +3,22 @@
 That rule's result minus the round's parameters is the *step* d. An optimizer turns it into a direction, along which the
 parameters move by the job's ``outer_rate``. The momentum m is 0 at first, and b is the job's ``outer_momentum``.
 
-Running statistics of normalisation layers are not learned, and a step beyond their mean could make a variance
-negative. They become the mean, as without an optimizer.
+Statistics (``is_statistic``) become the mean, as without an optimizer.
 
 The state is float32 and is committed with the round's parameters. An optimizer may use only single IEEE 754 operations,
 each rounded once, so that another aggregator continues with identical bits, and all sites apply a small result alike.
 """
 
 from abc import abstractmethod
-from collections.abc import Iterable
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable
 
 import numpy as np
 
 from agent.foundation.errors import Malformed
+from agent.logic.training.parameter_header import is_statistic
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import (
-    STATISTICS,
     Floats,
     Parameters,
     Stored,
@@ -66,7 +66,7 @@ class OuterOptimizer(Rule):
         super().__init__(inner.updates, inner.job)
         self._inner, self._base, self._before, self._after = inner, base, before, after
         self._first = sorted(self.first_state(self.job).items())  # as in the file
-        self._statistics = places_of(base, STATISTICS)
+        self._statistics = places_of(base, lambda name: is_statistic(name, base.tensors))
         if before is not None:
             check_like(before, after)
 
@@ -110,10 +110,11 @@ class OuterOptimizer(Rule):
             raise not_finite(name_at(self._base, at.start))
         for prefix, place in places.items():
             self._after.values[place] = state[prefix]
-        for place in self._statistics:
+        first = bisect_right(self._statistics, at.start, key=lambda place: place.stop)
+        end = bisect_left(self._statistics, at.stop, key=lambda place: place.start)
+        for place in self._statistics[first:end]:
             inside = slice(max(place.start, at.start) - at.start, min(place.stop, at.stop) - at.start)
-            if inside.start < inside.stop:
-                moved[inside] = mean[inside]
+            moved[inside] = mean[inside]
         mean[:] = moved
 
     def _previous(self, at: slice, first: np.float32) -> Floats:
@@ -127,12 +128,12 @@ class OuterOptimizer(Rule):
         return kept
 
 
-def places_of(parameters: Parameters, names: tuple[str, ...]) -> list[slice]:
-    """Return the places in the file of tensors whose names end like this."""
+def places_of(parameters: Parameters, is_wanted: Callable[[str], bool]) -> list[slice]:
+    """Return the places in the file of the tensors whose names are wanted."""
     places, at = [], 0
     for name in sorted(parameters.tensors):
         end = at + parameters.tensors[name].size
-        if name.rpartition(".")[2] in names:
+        if is_wanted(name):
             places.append(slice(at, end))
         at = end
     return places

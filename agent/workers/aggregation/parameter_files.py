@@ -37,8 +37,6 @@ VALUE_MAX = 1e15
 outer optimizer's state."""
 CHECK_ELEMENTS = 1 << 18
 """Elements checked at a time: 1 MiB fits into the second-level cache."""
-STATISTICS = ("running_mean", "running_var", "num_batches_tracked")
-"""Last parts of the names that PyTorch gives to running statistics."""
 _MADV_POPULATE_READ = 22
 """Linux ``include/uapi/asm-generic/mman-common.h``."""
 
@@ -134,7 +132,13 @@ def parse(content: bytes | memoryview) -> Stored:
     """Parse parameters from bytes, as ``read``."""
     view = memoryview(content)
     length = int.from_bytes(view[:8], "little")
-    if len(view) < ALIGNMENT or not 0 < length <= min(HEADER_BYTES_MAX, len(view) - 8):
+    if HEADER_BYTES_MAX < length <= len(view) - 8:
+        raise Malformed(
+            f"the names and shapes of the tensors take more than {HEADER_BYTES_MAX >> 20} MiB",
+            why="a buffer counts twice, and so does each tensor with adam or yogi",
+            mend="share fewer tensors, or give constant buffers persistent=False",
+        )
+    if len(view) < ALIGNMENT or not 0 < length <= len(view) - 8:
         raise Malformed("parameters do not start with a header", why="not safetensors, or cut off")
     try:
         header = json.loads(bytes(view[8 : 8 + length]))

@@ -3,7 +3,7 @@
 A range covers exactly the values in a run of chunks of the float32 parameter file. After its header
 (``agent.logic.training.quantized_range_header``) come its pieces (``quantization``) in order, each with its steps and
 then its multiples. A piece ends where a tensor or a chunk ends, so no value depends on how many ranges there are.
-Running statistics and tensors with fewer than two dimensions are exact, because a rounded variance could turn negative.
+Statistics (``is_statistic``) and tensors with fewer than two dimensions are exact.
 """
 
 import hashlib
@@ -11,11 +11,12 @@ from bisect import bisect_left
 from collections.abc import Sequence
 
 from agent.foundation.errors import Malformed
+from agent.logic.training.parameter_header import is_statistic
 from agent.logic.training.quantized_range_header import HEADER_BYTES, MAGIC, RangeHeader, find_ranges
 from agent.logic.training.update_ranges import cut
 from agent.wire.catalog_documents import Job
 from agent.wire.limits import CHUNK_BYTES
-from agent.workers.aggregation.parameter_files import STATISTICS, Stored, create_bytes, head_of
+from agent.workers.aggregation.parameter_files import Stored, create_bytes, head_of
 from agent.workers.aggregation.quantization import Piece, QuantizedValues, multiples_bytes, steps_bytes
 
 
@@ -36,7 +37,7 @@ class RangeLayout:
         self._body_bytes = 0
         start = 0
         for name, tensor in base.tensors.items():
-            is_exact = tensor.ndim <= 1 or name.rpartition(".")[2] in STATISTICS
+            is_exact = tensor.ndim <= 1 or is_statistic(name, base.tensors)
             self._add_tensor(name, start, tensor.size, is_exact=is_exact)
             start += tensor.size
 

@@ -2,12 +2,14 @@
 
 A quantized update holds the change from the round's parameters, which give it its layout. After ``HEAD`` come the
 tensors in their order. A tensor with fewer than two dimensions is float32: these are few values, and a rounded variance
-of BatchNorm could turn negative. Any other tensor has all its steps, and then all its multiples (``quantization``).
+of BatchNorm could turn negative. So is a marked buffer. Any other tensor has all its steps, and then all its multiples
+(``quantization``).
 """
 
 import struct
 
 from agent.foundation.errors import Malformed
+from agent.logic.training.parameter_header import is_marked_buffer
 from agent.workers.aggregation.parameter_files import Stored, create_bytes
 from agent.workers.aggregation.quantization import BLOCK, Piece, QuantizedValues, multiples_bytes, steps_bytes
 
@@ -28,7 +30,8 @@ class UpdateLayout:
         self._pieces: list[Piece] = []
         start, offset = 0, HEAD.size
         for name, tensor in base.tensors.items():
-            is_exact = tensor.ndim <= 1
+            # Not ``is_statistic``: release 0.5 reads this format, and rounds a tensor whatever its name is.
+            is_exact = tensor.ndim <= 1 or is_marked_buffer(name, base.tensors)
             after_steps = offset + steps_bytes(tensor.size)
             for first in range(0, tensor.size, PIECE_VALUES):
                 size = min(PIECE_VALUES, tensor.size - first)

@@ -7,7 +7,7 @@ from torch import Tensor, nn
 
 from agent.foundation.disk_space import format_bytes
 from agent.logic.training.trainer_messages import ModelSize
-from agent.workers.training.state_dicts import is_shared
+from agent.workers.training.state_dicts import buffers_of, is_shared
 
 
 def size_of_model(model: nn.Module, share: Sequence[str], *, ties_once: bool) -> ModelSize:
@@ -29,6 +29,7 @@ def size_of_model(model: nn.Module, share: Sequence[str], *, ties_once: bool) ->
         frozen_bytes=sum(
             parameter.numel() * parameter.element_size() for parameter in parameters if not parameter.requires_grad
         ),
+        buffer_values=sum(buffer.numel() for name, buffer in buffers_of(model).items() if is_shared(name, share)),
     )
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 from torch import nn
 
+from agent.logic.training.parameter_header import is_statistic
 from agent.logic.training.trainer_messages import TrainRequest
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import Parameters, check_finite, read, write
@@ -44,7 +45,7 @@ class RoundUpdate:
         """
         start = self._start
         # Older sites keep no master copy, and all sites of a job must compute the same.
-        master = start if self._job.is_split else None
+        master = _without_statistics(start) if self._job.is_split else None
         personal = personal_of(model, start.label, self._share)
         check_finite(personal)
         with nullcontext() if path is None else path.open("wb") as file:
@@ -59,3 +60,9 @@ class RoundUpdate:
                     scaffold.keep(self._folder, self._round, start.label, controls)
         if personal.tensors and path is not None:
             KeptTensors(self._folder, PERSONAL).keep(self._round, personal)
+
+
+def _without_statistics(start: Parameters) -> Parameters:
+    """A statistic has no master copy: a variance that has shrunk much, plus the rounding error, could be negative."""
+    learned = {name: tensor for name, tensor in start.tensors.items() if not is_statistic(name, start.tensors)}
+    return Parameters(start.label, learned)

@@ -7,7 +7,7 @@ from torch import nn
 
 from agent.foundation.errors import Malformed
 from agent.logic.training.code_report_filter import START_DIFFERS
-from agent.logic.training.parameter_header import TIED
+from agent.logic.training.parameter_header import is_marker
 from agent.logic.training.safetensors_header import GUARD_TENSOR, parse_tensor_file
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.mapped_tensors import view_of
@@ -32,7 +32,7 @@ def start_from(
         header.check_size(len(content))
     except Malformed as error:
         raise _differs(f"it is no safetensors file: {error}", "name another one") from None
-    given = {name: view_of(content, stored) for name, stored in header.tensors.items() if TIED not in name}
+    given = {name: view_of(content, stored) for name, stored in header.tensors.items() if not is_marker(name)}
     given.pop(GUARD_TENSOR, None)
     state = model.state_dict()
     shared = {name: tensor for name, tensor in state.items() if is_shared(name, share)}

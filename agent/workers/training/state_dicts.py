@@ -21,8 +21,9 @@ from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _NormBase
 
 from agent.logic.training.code_report_filter import CANNOT_TRAVEL, NOTHING_SHARED
-from agent.logic.training.parameter_header import TIED
+from agent.logic.training.parameter_header import BUFFER, TIED, is_marker, is_norm_statistic
 from agent.logic.training.trainer_messages import AttemptFailed
+from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import Floats, Parameters, check_finite, check_like, head_of
 from agent.workers.training.mapped_tensors import PIECE_VALUES
 from agent.workers.training.sharded_tensors import as_first_says, copy_into, gather
@@ -60,6 +61,16 @@ def shared_state(model: nn.Module, share: Sequence[str], *, ties_once: bool = Fa
     return shared
 
 
+def first_state(model: nn.Module, share: Sequence[str], job: Job) -> dict[str, Tensor]:
+    """Return ``shared_state`` in the layout that the job's first parameters set for all its rounds."""
+    state = shared_state(model, share, ties_once=job.ties_once)
+    for name, buffer in buffers_of(model).items() if job.marks_buffers else ():
+        needs_no_mark = is_norm_statistic(name) and buffer.dim() <= 1  # a deep model has hundreds
+        if name in state and not needs_no_mark:
+            state[name + BUFFER] = torch.empty(0)
+    return state
+
+
 def write_state(
     state: Mapping[str, Tensor], label: str, file: BinaryIO | None, master: Parameters | None = None
 ) -> None:
@@ -84,7 +95,8 @@ def write_state(
 
 def trained_state(model: nn.Module, start: Parameters, share: Sequence[str]) -> dict[str, Tensor]:
     """Return ``shared_state`` in the layout of the round's parameters, which all sites must follow."""
-    return shared_state(model, share, ties_once=any(TIED in name for name in start.tensors))
+    state = shared_state(model, share, ties_once=any(TIED in name for name in start.tensors))
+    return state | {name: torch.empty(0) for name in start.tensors if name.endswith(BUFFER)}
 
 
 def update_of(
@@ -144,7 +156,7 @@ def fill(model: nn.Module, parameters: Parameters) -> None:
     state = model.state_dict()
     with torch.no_grad():
         for name, tensor in parameters.tensors.items():
-            if TIED in name:  # it has been filled under its first name
+            if is_marker(name):  # a tied weight is filled under its first name
                 continue
             value, place = _view(tensor), state[name]
             copy_into(place, value if place.is_floating_point() else value.round())
@@ -199,8 +211,13 @@ def frozen_names(model: nn.Module) -> Collection[str]:
 
 
 def floating_buffers(model: nn.Module) -> dict[str, Tensor]:
-    """Return the floating-point buffers by their names in the state dict, which a wrapped layer may have changed."""
-    buffers = {id(buffer) for buffer in model.buffers() if buffer.is_floating_point()}
+    """Return those of ``buffers_of`` that have floating-point values."""
+    return {name: buffer for name, buffer in buffers_of(model).items() if buffer.is_floating_point()}
+
+
+def buffers_of(model: nn.Module) -> dict[str, Tensor]:
+    """Return the buffers by their names in the state dict, which a wrapped layer may have changed."""
+    buffers = {id(buffer) for buffer in model.buffers()}
     buffers -= {id(parameter) for parameter in model.parameters()}
     state = nn.Module.state_dict(model, keep_vars=True)  # the model's own method may not take that argument
     return {name: tensor for name, tensor in state.items() if id(tensor) in buffers}

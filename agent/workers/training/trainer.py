@@ -130,11 +130,11 @@ from agent.workers.training.site_arguments import asks_for
 from agent.workers.training.start_parameters import start_from
 from agent.workers.training.state_dicts import (
     fill,
+    first_state,
     freeze_statistics,
     holds,
     parameters_of,
     set_parameters,
-    shared_state,
     write_state,
 )
 from agent.workers.training.taught_alarms import read_alarms, with_alarms
@@ -662,7 +662,7 @@ class Trainer:
             parameters = parameters_of(model, label, self._share)
             check_same(parameters, parameters_of(started(self._build(None, is_other=True)), label, self._share))
         with self._place(file).open("wb") if self._is_first else nullcontext() as out:
-            write_state(shared_state(model, self._share, ties_once=self._prepared_job().ties_once), label, out)
+            write_state(first_state(model, self._share, self._prepared_job()), label, out)
         return Written()
 
     def _start_from(self, content: memoryview, model: nn.Module) -> None:

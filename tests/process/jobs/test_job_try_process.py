@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from preloaded import preloaded
+from safetensors.numpy import load_file
 
 from tests.effort import only_first
 
@@ -86,3 +87,28 @@ def test_a_scaler_in_a_module_and_merged_numbers_are_warned_of(tmp_path: Path) -
     assert across.startswith("load computes across rows")
     assert merged.startswith("column 'patient': different whole numbers become equal")
     assert warnings(source.replace("means[0]", "3"), job + 'types = { patient = "int64" }') == []
+
+
+def test_the_warning_of_a_changed_buffer_names_a_way_out_that_works(tmp_path: Path) -> None:
+    (tmp_path / "rows.csv").write_text("size,target\n" + "".join(f"{n % 7},{n % 3}\n" for n in range(60)))
+    (tmp_path / "job.toml").write_text('name = "a"\ncode = "main.py"\ndataset = "a"\nrounds = 1\nouter = "nesterov"\n')
+    source = (
+        "import torch\ndef model():\n    layer = torch.nn.Linear(1, 3)\n"
+        "    layer.register_buffer('var', torch.ones(1))\n    return layer\n"
+        "def load(table):\n    return table['size'][:, None], table['target'].long()\n"
+        "def train(model, data):\n    model.bias.data += 1\n    model.var /= 16\n"
+    )
+
+    def tried(source: str, out: Path) -> tuple[str, dict]:
+        (tmp_path / "main.py").write_text(source)
+        words = ["job", "try", tmp_path / "job.toml", "--data", tmp_path / "rows.csv", "--sites", 1, "--out", out]
+        done = preloaded(for_sites=True).run([*map(str, words)], "", "", 500)
+        assert done.returncode == 0, done.stderr
+        return done.stdout + done.stderr, load_file(out / "final.safetensors")
+
+    told, final = tried(source, tmp_path / "plain")
+    assert "'var'. To give them the sites' mean, let train take run" in told
+    assert final["var"] < 0
+    told, final = tried(source.replace("data):", "data, run):\n    list(run.batches(data))"), tmp_path / "run")
+    assert "training changes buffers" not in told
+    assert (final.keys(), final["var"]) == ({"weight", "bias", "var"}, 1 / 16)

@@ -189,7 +189,7 @@ class PlainLoop:
     def train_with_overlap(self, mean, early_steps):
         """Return the update, and the loss of the mean."""
         start, own = self.state(), self.model.state_dict()
-        mean = {name: torch.tensor(values) for name, values in mean.items()}
+        mean = {name: torch.tensor(values) for name, values in mean.items() if name in own}
         rounded = {
             name: (value.round() if name == "steps" else value).to(own[name].dtype) for name, value in mean.items()
         }
@@ -217,8 +217,10 @@ async def test_the_early_steps_are_added_to_the_result_as_in_a_plain_loop(site, 
         await site.until_paused()
         result = await site.train(round_, site.base, NextRound())
         update, loss = plain.train_with_overlap(site.mean, 4)
-        for name, values in values_of(result).items():
-            np.testing.assert_allclose(values, update[name], atol=1e-5, err_msg=name)
+        sent = values_of(result)
+        assert sent.keys() == {*update, "steps is a buffer"}
+        for name, values in update.items():
+            np.testing.assert_allclose(sent[name], values, atol=1e-5, err_msg=name)
         assert dict(result.metrics)["loss"] == pytest.approx(loss, rel=1e-5)
         assert (result.work.steps, result.work.amount) == (STEPS, pytest.approx(4 * STEPS, abs=3))
         site.commit(result)
@@ -229,8 +231,7 @@ async def test_the_early_steps_are_added_to_the_result_as_in_a_plain_loop(site, 
     assert site.pids == pids, "all processes have dropped the fourth round"
 
 
-@pytest.mark.parametrize("outer", ["none", "nesterov"])
-async def test_a_floating_point_buffer_takes_the_result_and_a_counter_adds_its_early_steps(site, outer):
+async def test_a_floating_point_buffer_takes_the_result_and_a_counter_adds_its_early_steps(site):
     source = """
 class Model(Model):
     def __init__(self):
@@ -243,7 +244,7 @@ def train(model, data, run):
         model.spread *= 0.5
         model.steps += 1
 """
-    await site.start(source, share=(), outer=outer)
+    await site.start(source, share=(), outer="nesterov")
     site.mean["spread"] *= np.float32(0.5)  # less than the early steps take away
     with site.base.open("wb") as file:
         write(Parameters(parse(site.first.read_bytes()).label, site.mean), file)
@@ -251,7 +252,8 @@ def train(model, data, run):
     values = values_of(await site.train(2, site.base))
     assert values["spread"] == site.mean["spread"] * 0.5 ** (STEPS - EARLY_STEPS)
     assert values["steps"] == site.mean["steps"].round() + STEPS
-    assert ["'spread'" in line for line in site.lines("warning: training")] == ([] if outer == "none" else [True])
+    assert "spread is a buffer" in values
+    assert not site.lines("warning: training")
 
 
 async def test_a_trainer_waits_at_its_share_suspended_and_outside_every_limit(site, trainers):
@@ -281,8 +283,9 @@ async def test_a_result_that_comes_sooner_is_merged_after_the_current_step(site)
     await asyncio.sleep(0.05)
     (site.trainers.locate_folder(site.id) / "work" / "go").touch()
     update, _ = PlainLoop().train_with_overlap(site.mean, 1)
-    for name, values in values_of(await training).items():
-        np.testing.assert_allclose(values, update[name], atol=1e-5, err_msg=name)
+    sent = values_of(await training)
+    for name, values in update.items():
+        np.testing.assert_allclose(sent[name], values, atol=1e-5, err_msg=name)
 
 
 async def test_a_dropped_attempt_leaves_the_optimizer_and_moves_nothing(site, trainers):

@@ -38,6 +38,7 @@ class Model(nn.Module):
         self.head = nn.Linear(256, 2048, bias=False, dtype=torch.bfloat16)
         self.head.weight = self.words.weight
         self.drift = nn.Parameter(torch.ones(2, dtype=torch.bfloat16))
+        self.register_buffer("spread", torch.tensor([[1.0, 0.003]]))
 
     def forward(self, tokens):
         return self.head(self.words(tokens))
@@ -49,6 +50,7 @@ def load(table):
 def train(model, data):
     model.words.weight[0] += 1
     model.drift += 2**-7  # one unit in the last place
+    model.spread /= 8
 
 def evaluate(model, data):
     return {"loss": model.drift[0]}
@@ -141,19 +143,21 @@ def sites():
         yield running
 
 
-@pytest.mark.parametrize("keys", [{"update_bits": 8}, {"ranges": 2}])
-def test_tied_weights_travel_once_and_bfloat16_keeps_small_steps(sites, tmp_path, keys) -> None:
+@pytest.mark.parametrize("keys", [{"update_bits": 8}, {"ranges": 2}, {"update_bits": 4, "ranges": 2, "result_bits": 4}])
+def test_tied_weights_travel_once_bfloat16_keeps_small_steps_and_buffers_get_the_mean(sites, tmp_path, keys) -> None:
     hub, namespace = sites[0], {}
     exec(TIED, namespace)
     model = namespace["Model"]()
     torch.nn.init.zeros_(model.words.weight)
     start = {name: tensor for name, tensor in model.state_dict().items() if name != "head.weight"}
     save_file(start, hub.folder / "start.safetensors")
+    start_spread = model.spread.clone()
 
     job = run(hub, TIED, rounds=3, outer="nesterov", outer_rate=0.125, start="start.safetensors", **keys)
 
     final = final_of(hub, job, tmp_path / "final")
-    model.load_state_dict(final)
+    model.load_state_dict(final, strict=True)
+    torch.testing.assert_close(final["spread"], start_spread / 8**3, rtol=1e-5, atol=0)
     assert torch.equal(final["head.weight"], final["words.weight"])
     travelled = last_parameters(hub, job)
     assert travelled.stat().st_size < 0.51 * (tmp_path / "final").stat().st_size
@@ -177,6 +181,7 @@ def run_released_job(hub, tmp_path):
     torch.testing.assert_close(final["drift"], drift, rtol=0, atol=1e-6)
     travelled = last_parameters(hub, job)
     assert travelled.read_bytes() == (tmp_path / "final").read_bytes(), "tied weights travel under each name"
+    assert final["spread"][0, 0] > 0.1, "a buffer takes the outer step"
     return job
 
 

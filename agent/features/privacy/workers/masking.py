@@ -17,9 +17,10 @@ from agent.features.privacy.logic.secure_sums.envelopes import ROW_BYTES_MAX
 from agent.features.privacy.logic.secure_sums.masks import Stream, key_stream, masked, numbers_of, row_of
 from agent.foundation.errors import Malformed
 from agent.logic.training.masking_messages import Mask
+from agent.logic.training.parameter_header import is_norm_statistic
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.outer_optimizer import places_of
-from agent.workers.aggregation.parameter_files import STATISTICS, Parameters, Stored, max_magnitude, name_at, not_finite
+from agent.workers.aggregation.parameter_files import Parameters, Stored, max_magnitude, name_at, not_finite
 
 Words: TypeAlias = NDArray[np.uint32]
 
@@ -35,7 +36,7 @@ _ZEROS: Final = memoryview(bytes(4 * BLOCK_WORDS))
 
 def wide_bytes(like: Parameters) -> int:
     """Return the size of the row of wide numbers."""
-    return WIDE_BYTES * sum(int(span.stop - span.start) for span in places_of(like, STATISTICS))
+    return WIDE_BYTES * sum(int(span.stop - span.start) for span in places_of(like, is_norm_statistic))
 
 
 def check_range(update: Stored, base: Stored, change_max: float) -> None:
@@ -153,12 +154,12 @@ def _wide_indices(like: Parameters) -> NDArray[np.intp]:
     if wide_bytes(like) > ROW_BYTES_MAX:
         what = f"secure aggregation takes at most {ROW_BYTES_MAX // WIDE_BYTES} running statistics"
         raise AttemptFailed(what, summary=what, cause="code")
-    ranges = (range(span.start, span.stop) for span in places_of(like, STATISTICS))
+    ranges = (range(span.start, span.stop) for span in places_of(like, is_norm_statistic))
     return np.fromiter(chain.from_iterable(ranges), np.intp)
 
 
 def _wide_values(update: Stored) -> NDArray[np.float64]:
-    for place in places_of(update, STATISTICS):
+    for place in places_of(update, is_norm_statistic):
         if place.start < place.stop and max_magnitude(update.values[place]) == np.inf:
             raise not_finite(name_at(update, place.start))
     return update.values[_wide_indices(update)].astype(np.float64)

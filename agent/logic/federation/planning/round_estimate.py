@@ -56,6 +56,8 @@ class Circumstances(Struct):
     """They average no range."""
     hidden_metered_sites: int = 0
     """Those that are both."""
+    buffer_share: float = 0.0
+    """The share of ``values`` that is in buffers, which keep 32 bits in a job that ``marks_buffers``."""
 
     def count_owners(self, sites: int) -> int:
         """Return how many of ``sites`` can average a range, if they are as often metered as all sites are."""
@@ -118,6 +120,8 @@ def estimate_round(job: Job, found: Circumstances, training_s: float) -> RoundEs
 
 def estimate_exchange(job: Job, found: Circumstances) -> Exchange:
     """Return what happens between a site's last step of one round and its first of the next."""
+    if not job.marks_buffers:
+        found = replace(found, buffer_share=0.0)
     if not found.region_sites:
         return _Level(job, found, min(found.sites, job.sites_per_round or found.sites)).exchange()
     # A region's delegate is at first the busiest site of its region, and then one of the whole job.
@@ -146,6 +150,7 @@ class _Level:
         # A single range is the aggregator's, which accepts connections if any site does.
         self._relayed_ranges = self._ranges * found.count_relayed(sites) if self._ranges > 1 else 0.0
         self._model_bytes = found.values * VALUE_BYTES
+        self._exact_share = found.buffer_share
         self._controls = int(job.correction == "scaffold")
         self._state_bytes = self._model_bytes * (STATE_COPIES[job.outer] + self._controls)
 
@@ -184,7 +189,7 @@ class _Level:
 
     def _send_small_result(self) -> Exchange:
         """Each site fetches each range from the site that has made it."""
-        result_bytes = self._model_bytes * SHARE_OF_BITS[self._job.result_bits]
+        result_bytes = self._model_bytes * self._share_with(self._job.result_bits)
         range_bytes = result_bytes / self._ranges
         own_bytes, relayed = self._own_ranges * range_bytes, self._relayed_ranges * range_bytes
         sent = (self._sites - 1) * own_bytes + relayed
@@ -216,7 +221,13 @@ class _Level:
     def _part_bytes(self) -> float:
         """Return the bytes with which one range of an update crosses a link."""
         part_bytes = self._model_bytes * (1 + self._controls) / self._ranges
-        return part_bytes * SHARE_OF_BITS[self._job.update_bits] if self._job.is_quantized else self._coded(part_bytes)
+        return (
+            part_bytes * self._share_with(self._job.update_bits) if self._job.is_quantized else self._coded(part_bytes)
+        )
+
+    def _share_with(self, bits: int) -> float:
+        """Return the size of a quantized change beside float32."""
+        return self._exact_share + (1 - self._exact_share) * SHARE_OF_BITS[bits]
 
     def _kept_bytes(self) -> float:
         return self._coded(self._model_bytes) + self._coded(self._state_bytes)

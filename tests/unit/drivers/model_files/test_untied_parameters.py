@@ -23,6 +23,10 @@ def test_each_name_gets_the_values_and_the_file_names_its_source(tmp_path):
     assert (header.label, header.untied_from) == ("code/1", "digest")
 
 
+def test_the_mark_of_a_buffer_is_left_out(tmp_path):
+    np.testing.assert_equal(load(untied(stored(tmp_path, "bias is a buffer")).open().read()), TENSORS)
+
+
 def test_parameters_without_ties_stay_and_a_loose_tie_is_refused(tmp_path):
     assert untied(stored(tmp_path)) is None
     with pytest.raises(Malformed, match="'a' is tied to a tensor that"):

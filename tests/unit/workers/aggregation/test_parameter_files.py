@@ -61,6 +61,7 @@ ENTRY = {"dtype": "F32", "shape": [1], "data_offsets": [0, 4]}
     [
         (b"", "do not start with a header"),
         (b"\xff" * 64, "do not start with a header"),
+        pytest.param((5 << 20).to_bytes(8, "little") + bytes(5 << 20), "take more than 4 MiB", id="long header"),
         ((1 << 62).to_bytes(8, "little") + b"{}", "do not start with a header"),
         (handmade({}), "header differ"),
         ((9).to_bytes(8, "little") + b'{"a":NaN}', "no place in the file"),
