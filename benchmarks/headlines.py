@@ -226,6 +226,17 @@ _TRAINING = (
         is_in_readme=True,
         summary_only=("Flower", "p2pfl"),
     ),
+    *(
+        Headline(
+            f"Time spent training at 4 sites on links of {rate:,} Mbit/s, with 4 bits and overlap",
+            "utilisation",
+            "Atoll, 4 bits, ranges, overlap = 0.2",
+            f"{rate} Mbit/s: time spent training",
+            is_more_better=True,
+            peer_rows=f"{rate} Mbit/s: time spent training",
+        )
+        for rate in (200, 1000)
+    ),
     Headline(
         "Learning for a year with a loss budget: per cent of the error saved on bicycle rentals",
         "learning_year",
