@@ -54,6 +54,8 @@ class BaseModel:
         if self._descriptor is not None:
             weakref.finalize(self, os.close, self._descriptor)
         self._tensors = {**found.tensors}
+        self._is_from_a_job = found.is_from_a_job
+        """Then its integers, such as BatchNorm's counter, are float32 means."""
         self.files: dict[str, memoryview] = {}
         """The folder's vocabularies, by name."""
         for name, tensor in found.tensors.items():
@@ -122,7 +124,7 @@ class BaseModel:
         """Whether a tensor belongs in this place; a new head, which is trained and shared, may have another shape."""
         stored = self._tensors[name]
         is_same_kind = TYPES[stored.dtype].is_floating_point == place.is_floating_point()
-        if not is_same_kind or (stored.shape != place.shape and not is_trained):
+        if not (is_same_kind or self._is_from_a_job) or (stored.shape != place.shape and not is_trained):
             raise _unfit(
                 f"{name!r} is {stored.dtype} {list(stored.shape)} in the base, and {place.dtype} "
                 f"{list(place.shape)} in the model",
@@ -149,7 +151,9 @@ class BaseModel:
                 state[own].data = view_of(content, self._tensors[name])
                 filled.add(state[own].data_ptr())
             elif own in state and state[own].numel():
-                state[own].copy_(view_of(self._content, self._tensors[name]))
+                values = view_of(self._content, self._tensors[name])
+                is_rounded = values.is_floating_point() and not state[own].is_floating_point()
+                state[own].copy_(values.round() if is_rounded else values)
         for own, place in state.items():  # peft's copy of a tied weight is not tied
             original = state.get(_COPY.sub(ORIGINAL, own), place)
             if place.data_ptr() not in filled and original.data_ptr() in filled:

@@ -9,6 +9,8 @@ from torch import nn
 
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.base_model import BaseModel
+from agent.workers.training.state_dicts import parameters_of
+from tests.unit.workers.stored_parameters import content
 
 SHARE = ("*lora*", "head.*")
 
@@ -96,3 +98,13 @@ def test_a_large_base_is_used_in_place_and_no_model_changes_it_for_the_next(tmp_
         assert encoder.norm.weight.tolist() == [3.0] * 4, "another type is converted"
         encoder.words.weight += 1
     assert path.read_bytes() == content
+
+
+def test_the_result_of_a_job_with_integer_buffers_is_a_base() -> None:
+    trained, model = (nn.Sequential(nn.BatchNorm1d(2), nn.Linear(2, 1)) for _ in range(2))
+    trained(torch.randn(4, 2))
+    result = parameters_of(trained, "x")
+    result.tensors["0.num_batches_tracked"][...] = 2.75  # the sites' mean
+    BaseModel(memoryview(content(result))).load(model, ("1.*",))
+    assert model[0].num_batches_tracked == 3
+    assert torch.equal(model[0].running_var, trained[0].running_var)
