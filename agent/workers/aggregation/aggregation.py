@@ -150,9 +150,10 @@ class _Round:
         content = mapped(update)
         if has_ranged_updates(self._job) and is_quantized_range(content):
             layout = self._update_ranges
-            self._updates.include_quantized(layout.read([content], self._chunks or layout.chunks), samples)
+            change = layout.read([content], self._chunks or layout.chunks)
+            self._updates.include_quantized(change, samples, started_from)
         elif self._job.is_quantized and not has_ranged_updates(self._job) and is_quantized(content):
-            self._updates.include_quantized(self._whole_updates.read(content), samples)
+            self._updates.include_quantized(self._whole_updates.read(content), samples, started_from)
         elif self._chunks is None:
             self._updates.include(parse(content), samples, started_from)
         else:

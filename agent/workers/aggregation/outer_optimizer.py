@@ -10,13 +10,11 @@ each rounded once, so that another aggregator continues with identical bits, and
 """
 
 from abc import abstractmethod
-from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import numpy as np
 
 from agent.foundation.errors import Malformed
-from agent.logic.training.parameter_header import is_statistic
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import (
     Floats,
@@ -28,6 +26,7 @@ from agent.workers.aggregation.parameter_files import (
     not_finite,
 )
 from agent.workers.aggregation.rule import Buffers, Rule
+from agent.workers.aggregation.tensor_places import StatisticPlaces
 
 MOMENTUM = "momentum/"
 
@@ -66,7 +65,7 @@ class OuterOptimizer(Rule):
         super().__init__(inner.updates, inner.job)
         self._inner, self._base, self._before, self._after = inner, base, before, after
         self._first = sorted(self.first_state(self.job).items())  # as in the file
-        self._statistics = places_of(base, lambda name: is_statistic(name, base.tensors))
+        self._statistics = StatisticPlaces(base)
         if before is not None:
             check_like(before, after)
 
@@ -110,10 +109,7 @@ class OuterOptimizer(Rule):
             raise not_finite(name_at(self._base, at.start))
         for prefix, place in places.items():
             self._after.values[place] = state[prefix]
-        first = bisect_right(self._statistics, at.start, key=lambda place: place.stop)
-        end = bisect_left(self._statistics, at.stop, key=lambda place: place.start)
-        for place in self._statistics[first:end]:
-            inside = slice(max(place.start, at.start) - at.start, min(place.stop, at.stop) - at.start)
+        for inside in self._statistics.within(at):
             moved[inside] = mean[inside]
         mean[:] = moved
 
@@ -126,14 +122,3 @@ class OuterOptimizer(Rule):
             name = name_at(self._before, at.start)
             raise Malformed(f"the optimizer state of {name!r} is not finite")
         return kept
-
-
-def places_of(parameters: Parameters, is_wanted: Callable[[str], bool]) -> list[slice]:
-    """Return the places in the file of the tensors whose names are wanted."""
-    places, at = [], 0
-    for name in sorted(parameters.tensors):
-        end = at + parameters.tensors[name].size
-        if is_wanted(name):
-            places.append(slice(at, end))
-        at = end
-    return places

@@ -1,9 +1,12 @@
 """A round's updates with their weights, which a rule reads block by block.
 
-A late update (Nguyen et al. 2022, FedBuff) counts by its change, with the weight that the caller sets.
+A late update (Nguyen et al. 2022, FedBuff) counts by its change, with the weight that the caller sets. But a variance
+that has shrunk meanwhile, plus an earlier round's change, can be negative. Such a statistic counts by its own values.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cached_property
 
 import numpy as np
 
@@ -22,6 +25,7 @@ from agent.workers.aggregation.parameter_files import (
     not_finite,
 )
 from agent.workers.aggregation.quantization import QuantizedValues
+from agent.workers.aggregation.tensor_places import StatisticPlaces
 
 SAMPLES_BITS_MAX = 36
 """With more samples the integer sums of ``rules.mean`` would be coarser than float32."""
@@ -37,39 +41,63 @@ class InvalidUpdates(Malformed):
 
 
 @dataclass(frozen=True, slots=True)
+class _Start:
+    """What a late update was trained from."""
+
+    parameters: ParameterSpan
+    statistics: StatisticPlaces
+
+    def correct(self, at: slice, moved: Floats, trained: Callable[[slice], Floats]) -> None:
+        """Replace each statistic in the block ``moved`` that has negative values only because it was moved.
+
+        ``trained`` returns the site's own values at a place in the block.
+        """
+        for inside in self.statistics.within(at):
+            if (moved[inside] < 0).any() and ((own := trained(inside)) >= 0).all():
+                moved[inside] = own
+
+
+@dataclass(frozen=True, slots=True)
 class _Update:
     update: ParameterSpan
-    started_from: ParameterSpan | None
+    started_from: _Start | None
     base: ParameterSpan | None
 
     def values(self, at: slice) -> Floats:
         """Return a block. For a late update, that is its change added to the round's parameters."""
+        values = self.update.block(at)
         if self.started_from is None or self.base is None:
-            return self.update.block(at)
+            return values
         # Computed in float64, since rounding twice would cause a bias.
-        change = self.update.block(at).astype(np.float64)
-        change -= self.started_from.block(at)
+        change = values.astype(np.float64)
+        change -= self.started_from.parameters.block(at)
         change += self.base.block(at)
         with np.errstate(over="ignore"):  # infinity is refused later
-            return change.astype(np.float32)
+            moved = change.astype(np.float32)
+        self.started_from.correct(at, moved, lambda inside: values[inside])
+        return moved
 
     def prefetch(self, at: slice) -> None:
-        for span in (self.update, self.started_from):
-            if span is not None:
-                span.prefetch(at)
+        self.update.prefetch(at)
+        if self.started_from is not None:
+            self.started_from.parameters.prefetch(at)
 
 
 @dataclass(frozen=True, slots=True)
 class _QuantizedUpdate:
     change: QuantizedValues
+    started_from: _Start | None
     base: ParameterSpan
 
     def values(self, at: slice) -> Floats:
         """Return a block of the change, added to the round's parameters."""
-        values = self.change.block(at)
+        change = self.change.block(at)
         with np.errstate(over="ignore", invalid="ignore"):  # infinity is refused later
-            values += self.base.block(at)
-        return values
+            if (start := self.started_from) is None:
+                return np.add(change, self.base.block(at), out=change)
+            moved = change + self.base.block(at)
+            start.correct(at, moved, lambda inside: change[inside] + start.parameters.block(at)[inside])
+        return moved
 
     def prefetch(self, at: slice) -> None:
         self.base.prefetch(at)
@@ -117,10 +145,10 @@ class Updates:
         self._include(update.row, samples, started_from)
         self._like = self._like or update
 
-    def include_quantized(self, change: QuantizedValues, samples: int) -> None:
-        """As ``include``, for an update of fewer bits. It is a change, so it counts the same way if it is late."""
+    def include_quantized(self, change: QuantizedValues, samples: int, started_from: Stored | None = None) -> None:
+        """As ``include``, for an update of fewer bits, which is a change."""
         assert self._base is not None, "they have given the change its layout"
-        self._add(_QuantizedUpdate(change, self._base.row), samples)
+        self._add(_QuantizedUpdate(change, self._start_of(started_from), self._base.row), samples)
 
     def include_part(self, update: memoryview, chunks: range, samples: int, started_from: Stored | None = None) -> None:
         """As ``include``, for an update of which only these chunks are available.
@@ -138,11 +166,18 @@ class Updates:
         self._include(row, samples, started_from)
 
     def _include(self, update: ParameterSpan, samples: int, started_from: Stored | None) -> None:
-        if started_from is not None and self._like is not None:
-            _check_layout(started_from, self._like)
-        older = None if started_from is None else started_from.row
         base = None if self._base is None else self._base.row
-        self._add(_Update(update, older, base), samples)
+        self._add(_Update(update, self._start_of(started_from), base), samples)
+
+    def _start_of(self, started_from: Stored | None) -> _Start | None:
+        if started_from is None or self._like is None:
+            return None
+        _check_layout(started_from, self._like)
+        return _Start(started_from.row, self._statistics)
+
+    @cached_property
+    def _statistics(self) -> StatisticPlaces:
+        return StatisticPlaces(self.like)
 
     def _add(self, update: _Update | _QuantizedUpdate, samples: int) -> None:
         if (self.weight + samples).bit_length() > SAMPLES_BITS_MAX:

@@ -67,11 +67,11 @@ def parts(job: Job, update: bytes) -> list[bytes]:
 
 
 def _compute(
-    begin: BeginMean, base: bytes, inputs: Sequence[tuple[object, bytes]], finish: object, state: bytes
+    begin: BeginMean, base: bytes, inputs: Sequence[tuple], finish: object, state: bytes
 ) -> tuple[bytes, bytes]:
     worker = AggregationWorker(threads=2)
-    for message, data in [(begin, base), *inputs]:
-        with files(data) as given:
+    for message, *data in [(begin, base), *inputs]:
+        with files(*data) as given:
             worker.answer(message, given)
     with files(b"", b"", *([state] if state else [])) as given:
         reply = worker.answer(finish, given[:1] if isinstance(finish, FinishRange) else given)
@@ -82,8 +82,9 @@ def _compute(
         return written(given[0]), written(given[1])
 
 
-def aggregate(job: Job, round_: int, base: bytes, updates: Sequence[tuple[bytes, int]]) -> bytes:
-    inputs = [(IncludeUpdate(weight), update) for update, weight in updates]
+def aggregate(job: Job, round_: int, base: bytes, updates: Sequence[tuple]) -> bytes:
+    """``updates``: each with its weight, and a late one also with the parameters that it started from."""
+    inputs = [(IncludeUpdate(weight), update, *started_from) for update, weight, *started_from in updates]
     return _compute(BeginMean(job, round=round_), base, inputs, FinishMean(), b"")[0]
 
 

@@ -19,8 +19,8 @@ from agent.foundation.errors import Malformed
 from agent.logic.training.masking_messages import Mask
 from agent.logic.training.parameter_header import is_norm_statistic
 from agent.logic.training.trainer_messages import AttemptFailed
-from agent.workers.aggregation.outer_optimizer import places_of
 from agent.workers.aggregation.parameter_files import Parameters, Stored, max_magnitude, name_at, not_finite
+from agent.workers.aggregation.tensor_places import places_of
 
 Words: TypeAlias = NDArray[np.uint32]
 

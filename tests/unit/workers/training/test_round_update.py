@@ -77,6 +77,27 @@ def test_a_region_follows_the_marks_with_whole_updates_although_its_own_job_woul
     assert parse(aggregate(regional, 1, base, [(update, 1)])).tensors["codebook"].tolist() == CODEBOOK.tolist()
 
 
+@pytest.mark.parametrize("keys", [{"update_bits": 32}, {}, RANGED])
+def test_a_late_update_counts_by_its_change_unless_that_makes_a_variance_negative(tmp_path, keys):
+    job, model = replace(JOB, outer="none", result_bits=32, takes_run=True, **keys), Model()
+    first = first_parameters(model, job)
+
+    def train(base, round_, variance):
+        set_parameters(model, parse(base), "x")
+        model.var.fill_(variance)
+        model.norm.running_var.fill_(variance)
+        model.layer.bias.data += 1
+        model.count += 1
+        return release(job, round_, update_of(model, job, base, tmp_path), base)[0]
+
+    second = aggregate(job, 1, first, [(train(first, 1, 1 / 8), 1)])
+    updates = [(train(second, 2, 1 / 8), 1), (train(first, 1, 3 / 8), 1, first)]
+    third = parse(aggregate(job, 2, second, updates)).tensors
+    assert third["var"].tolist() == third["norm.running_var"].tolist() == [2 / 8] * 2
+    assert third["layer.bias"].tolist() == [2] * 300
+    assert third["count"] == 2
+
+
 def test_a_variance_in_half_precision_gets_no_rounding_error_of_the_mean(tmp_path):
     model = Model().bfloat16()
     base = parse(bytearray(first_parameters(model, JOB)))
