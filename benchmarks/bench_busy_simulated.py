@@ -4,7 +4,8 @@ Run: make bench-busy_simulated        (or: python benchmarks/bench_busy_simulate
 
 Rounds have five minutes of training, in which 2 % of the sites fall silent, each at a random moment. Two to ten minutes
 later such a site comes back, or a new one takes its place. The job has `update_bits = 4`, `result_bits = 4`,
-`overlap = 0.2`, an outer optimizer and a range for each site. *Plain* has only the outer optimizer.
+`overlap = 0.2`, an outer optimizer and a range for each site. *Plain* has only the outer optimizer. It
+runs for three rounds at 20 sites; at 200, the aggregator would need almost two hours to receive a round's updates.
 
 The state machines are real. Links, disks, membership and work are simulated (`agent/simulation/busy`): a loss is
 noticed after 17 to 21 s, and the work takes the time of a host with four cores and a disk of 2 GB/s. Sites neither
@@ -24,6 +25,7 @@ from agent.simulation.busy.world import BusyWorld, Measured
 
 ROUNDS = {20: 20, 200: 5}
 """By the number of sites; at 200, each round takes about half a minute to simulate."""
+PLAIN_ROUNDS = {20: 3}
 GOAL_PERCENT = 95.0
 FIGURES = (
     ("busy", "sites train", 100, "%"),
@@ -37,7 +39,9 @@ FIGURES = (
 
 def simulated(sites: int, seeds: int, *, is_plain: bool) -> list[Measured]:
     """Return the figures of each seed."""
-    setting = replace(setting_for(sites, is_plain=is_plain), rounds=ROUNDS[sites])
+    if not (rounds := (PLAIN_ROUNDS if is_plain else ROUNDS).get(sites)):
+        return []
+    setting = replace(setting_for(sites, is_plain=is_plain), rounds=rounds)
     runs = []
     for seed in range(1, 1 + seeds):
         runs.append(BusyWorld(seed, setting).run())
@@ -55,7 +59,7 @@ def rows_of(small: list[Measured], plain: list[Measured]) -> list[Row]:
             unit,
             GOAL_PERCENT if figure == "busy" else None,
             is_least=True,
-            others={"plain": [factor * getattr(run, figure) for run in plain]},
+            others={"plain": [factor * getattr(run, figure) for run in plain]} if plain else {},
         )
         for figure, name, factor, unit in FIGURES
     ]
@@ -78,12 +82,11 @@ def main() -> int:
     parser.add_argument("--most", type=int, default=max(ROUNDS), help="sites")
     parser.add_argument("--seeds", type=int, default=3)
     args = parser.parse_args()
-    tables = {
-        f"{sites} sites": rows_of(*(simulated(sites, args.seeds, is_plain=is_plain) for is_plain in (False, True)))
-        for sites in ROUNDS
-        if sites <= args.most
-    }
-    publish("busy_simulated", tables | {"User CPU time of the real code for a billion parameters": work_rows()})
+    for sites in ROUNDS:
+        if sites <= args.most:
+            small, plain = (simulated(sites, args.seeds, is_plain=is_plain) for is_plain in (False, True))
+            publish("busy_simulated", {f"{sites} sites": rows_of(small, plain)})
+    publish("busy_simulated", {"User CPU time of the real code for a billion parameters": work_rows()})
     return 0
 
 
