@@ -157,11 +157,11 @@ def with_chosen_exchange(job: Job, file_keys: Keys, basis: Basis) -> Job:
     """Return the job with the keys that its recipe chooses, and with the reason as its ``exchange_note``."""
     if basis.found is None:
         return _with_note(job, f"chose nothing: {basis.origins['parameters']}")
-    has_hidden_sites = basis.found.hidden_sites > 0
+    has_relayed_pair = basis.found.hidden_sites > 1
 
     def may_set(keys: Keys) -> bool:
         refused = {*file_keys}
-        if has_hidden_sites:  # all ranges between two of them would pass their relay
+        if has_relayed_pair:  # all ranges between two sites behind NAT would pass their relay
             refused.add("ranges")
         if basis.has_launcher_sites or basis.training_s is None:  # it costs loss, so no assumption is reason enough
             refused.add("overlap")

@@ -87,6 +87,7 @@ def test_it_chooses_only_what_the_other_keys_allow(keys: dict[str, Any], expecte
 
 def test_sites_behind_a_relay_get_no_ranges() -> None:
     assert "ranges" not in choose({"round_seconds": 300}, 20, hidden_sites=2)[0]
+    assert "ranges" in choose({"round_seconds": 300}, 20, hidden_sites=1)[0]
 
 
 def test_metered_sites_get_no_range() -> None:
