@@ -540,6 +540,57 @@ async def test_a_language_models_job_shows_its_recipe_and_all_samples_of_each_si
     assert await browser.run("[...document.querySelectorAll('td')].some((cell) => /^1.?800$/.test(cell.textContent))")
 
 
+@with_few_sites
+async def test_a_region_has_one_row_and_one_curve_whoever_is_its_delegate(
+    browser: Chromium, page: SimulatedPage
+) -> None:
+    def round_by(number: int, delegate: str) -> dict[str, object]:
+        north = {"name": f"region north by {delegate}", "region": "north", "samples": 20, "loss": 0.5}
+        counted = [north, {"name": "alone", "samples": 10, "loss": 0.25}]
+        return {"round": number, "counted": counted, "left_out": [], "metrics": {"loss": 0.4}}
+
+    states = {"oslo": "speaks for region north", "region north": "training", "region south": "out", "rome": "offline"}
+    job = {
+        "dataset": "digits",
+        "round": 3,
+        "rounds_done": [round_by(1, "oslo"), round_by(2, "oslo"), round_by(3, "bergen")],
+        "participants": [{"name": name, "state": state, "reason": ""} for name, state in states.items()],
+        "training": {"sites": [{"name": name, "per_s": 5} for name in ("region north", "oslo", "bergen")]},
+        "final_sites": [{"name": name, "metrics": {"loss": 0.125}} for name in ("alone", "oslo", "milan")],
+    }
+    await page.open("training")
+
+    rows, curves = await browser.run(
+        f"""import("/static/training.js").then(({{ contributions, curves }}) => {{
+          const job = {json.dumps(job)};
+          return [
+            contributions(job).map((row) => [row.name, row.state, row.rounds, row.samples, row.pace?.per_s ?? null]),
+            curves(job, "loss", "").map((line) => [line.name, line.points.length]),
+          ];
+        }})"""
+    )
+
+    assert rows == [
+        ["region north", "training", 3, 20, 5],
+        ["alone", "–", 3, 10, None],  # noqa: RUF001
+        ["region south", "out", 0, 0, None],
+        ["rome", "offline", None, None, None],
+    ]
+    assert curves == [["all sites", 3], ["alone", 3], ["region north", 2]]
+
+
+@with_few_sites
+async def test_a_job_shows_the_exchange_that_its_file_has_set(
+    browser: Chromium, page: SimulatedPage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    brief, keys = page.views._brief, {"update_bits": 4, "result_bits": 8, "ranges": 3, "overlap": 0.2}
+    monkeypatch.setattr(page.views, "_brief", lambda number: brief(number) | keys)
+    await page.open("training/digits-00000001")
+    await browser.until("document.querySelector('.facts')?.textContent.includes('Committee')")
+    facts = await browser.run("document.querySelector('.facts').textContent")
+    assert "Exchangeupdates in 4 bits; results in 8 bits; up to 3 ranges; overlap of up to 20 % of a round" in facts
+
+
 async def saved_table(browser: Chromium) -> list[str]:
     saved = await browser.run(
         """new Promise((resolve) => {

@@ -5,7 +5,7 @@ import { lineChart, shareBar } from "./plots.js";
 import { accountsPanel } from "./privacy.js";
 import { paceFacts, pacePanel, roundsDone, shareDone, speed, timePanel } from "./training_pace.js";
 
-/** @typedef {{name: string, state: string, reason: string, rounds: number, samples: number, metrics: Record<string, number>, marks: Map<number, string>, pace?: Api.SiteFigures}} Contribution */
+/** @typedef {{name: string, state: string, reason: string, rounds: number | null, samples: number | null, metrics: Record<string, number>, marks: Map<number, string>, pace?: Api.SiteFigures}} Contribution */
 
 export const KINDS = { running: "good", finished: "good", waiting: "off", paused: "warning", cancelled: "off", failed: "bad" };
 const DOING = {
@@ -28,6 +28,8 @@ export const ENDED = ["finished", "failed", "cancelled"];
 const ENDS = { finished: "all rounds are done", cancelled: "an admin has cancelled it" };
 const LINES = 7;
 const MEAN = "mean over sites";
+const REGION = "region ";
+const FULL_BITS = 32;
 const OWN_KEYS = new Set(["site", "name", "update", "samples", "round", "region", "until", "left_out"]);
 
 /** @param {Site} site */
@@ -171,7 +173,8 @@ function showJob(place, site, id) {
     accounts.update(job.privacy);
     if (job.gpu_sites?.length) told.push(["On a GPU", job.gpu_sites.join(", ")]);
     if (job.sites_per_round) told.push(["Sites per round", `${job.sites_per_round}, drawn at random`]);
-    if (job.exchange_note) told.push(["Exchange", `the recipe ${job.exchange_note.replaceAll("\n", "; ")}`]);
+    const exchange = describeExchange(job);
+    if (exchange) told.push(["Exchange", exchange]);
     if (job.repeat) told.push(["Cycles", `${job.repeat.cycle} of at most ${job.repeat.cycles_max}; the next needs ${job.repeat.labels_new} new rows and a rest of ${job.repeat.hours_min} h`]);
     if (job.start) told.push([job.evaluate_only ? "Only evaluates" : "Starts from", job.start]);
     if (job.patience && job.best) told.push(["Early stopping", `after ${job.patience} rounds without progress; the result is the best round, ${job.best.round}`]);
@@ -203,6 +206,20 @@ function showJob(place, site, id) {
 }
 
 /**
+ * How updates and results travel, and what the recipe has chosen; empty if all is as by default.
+ * @param {Api.JobDetails} job
+ */
+function describeExchange(job) {
+  return [
+    job.update_bits < FULL_BITS && `updates in ${job.update_bits} bits`,
+    job.result_bits < FULL_BITS && `results in ${job.result_bits} bits`,
+    job.ranges > 1 && `up to ${job.ranges} ranges`,
+    job.overlap > 0 && `overlap of up to ${percent(job.overlap)} of a round`,
+    job.exchange_note && `the recipe ${job.exchange_note.replaceAll("\n", "; ")}`,
+  ].filter(Boolean).join("; ");
+}
+
+/**
  * The sites whose update of this round has not arrived, and what they do.
  * @param {Api.ParticipantRow[]} participants
  */
@@ -220,6 +237,12 @@ function doing(row) {
 }
 
 /**
+ * The site or region of an update, as the rest of the answer names it. The update's own name also says which delegate has sent it, and whether it was late.
+ * @param {Api.CountedUpdate} update
+ */
+const partyOf = (update) => (update.region ? REGION + update.region : update.name.split(", late from")[0]);
+
+/**
  * All hold-outs together, then the site `only` or those with most samples. The updates of a round judge the parameters before it.
  * @param {Api.JobDetails} job
  */
@@ -230,8 +253,9 @@ export function curves(job, metric, only) {
   for (const one of done) {
     for (const update of one.counted) {
       if (update.round || typeof update[metric] !== "number" || one.round < 2) continue;
-      if (!sites.has(update.name)) sites.set(update.name, { name: update.name, samples: 0, points: [] });
-      const line = sites.get(update.name);
+      const name = partyOf(update);
+      if (!sites.has(name)) sites.set(name, { name, samples: 0, points: [] });
+      const line = sites.get(name);
       line.samples += update.samples;
       line.points.push([one.round - 1, update[metric]]);
     }
@@ -244,7 +268,7 @@ export function curves(job, metric, only) {
 }
 
 /**
- * A row for each site: what it does now, and what it has given so far.
+ * A row for each site or region: what it does now, and what it has given so far.
  * @param {Api.JobDetails} job
  */
 export function contributions(job) {
@@ -256,8 +280,7 @@ export function contributions(job) {
   };
   for (const one of job.rounds_done) {
     for (const update of one.counted) {
-      const name = update.name.split(", late from")[0];
-      const found = row(name);
+      const found = row(partyOf(update));
       found.rounds += 1;
       found.samples = isShared(job) ? found.samples + update.samples : update.samples; // a site's own are the same in each round
       found.marks.set(one.round, update.round ? "late" : "counted");
@@ -269,7 +292,20 @@ export function contributions(job) {
   for (const one of job.final_sites ?? []) row(one.name).metrics = one.metrics; // as where its curve ends
   for (const site of job.training?.sites ?? []) row(site.name).pace = site;
   for (const one of job.participants) Object.assign(row(one.name), { state: one.state, reason: one.reason });
-  return [...rows.values()];
+  const hasRegions = job.region || [...rows.keys()].some((name) => name.startsWith(REGION));
+  return hasRegions ? withoutSitesOfRegions([...rows.values()]) : [...rows.values()];
+}
+
+/**
+ * The rounds of a job name its regions, and not their sites. So a site that no round names may have trained in all of them.
+ * It is listed only if it has a state to report, such as offline, and then without counts.
+ * @param {Contribution[]} rows
+ */
+function withoutSitesOfRegions(rows) {
+  return rows.flatMap((row) => {
+    if (row.marks.size || row.name.startsWith(REGION)) return [row];
+    return row.state in DOING || row.reason ? [{ ...row, rounds: null, samples: null }] : [];
+  });
 }
 
 /**
@@ -279,7 +315,7 @@ export function contributions(job) {
  */
 function roundsOf(row, job) {
   const known = job.rounds_done.map((one) => one.round);
-  if (!known.length) return "–";
+  if (!known.length || row.rounds === null) return "–";
   const cell = Math.max(4, Math.min(16, Math.floor(360 / known.length)));
   const paths = {};
   known.forEach((round, index) => {
