@@ -314,12 +314,21 @@ def outcome(answer: JobSummary) -> list[str]:
                 f"NOTHING WAS LEARNED: guessing would be right for {result.chance:.4f} of the"
                 " samples; try another learning_rate, more rounds, or outer = 'none', and look at the data's labels"
             )
+    if isinstance(answer, JobDetails):
+        lines += _describe_better_round(answer)
     if answer.best_unknown:
         lines.append(f"NO BEST ROUND: {clean(answer.best_unknown)}")
     lines += _about_metrics(answer)
     if answer.final and answer.final.is_personal:
         lines.append("PERSONAL: these metrics need tensors that stay at each site; the result's files lack them")
     return lines + _describe_publication(answer)
+
+
+def _describe_better_round(answer: JobDetails) -> list[str]:
+    if not answer.best or not answer.better_round:
+        return []
+    comparison = f"round {answer.better_round} scored better than round {answer.best.round}"
+    return [f"{comparison}, but on fewer held-out rows, so it is not the best round"]
 
 
 def _has_learned_nothing(answer: JobSummary, result: EvaluatedRound) -> bool:
@@ -529,7 +538,7 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
             if not as_json:
                 shown = read_last_rounds(client, job)
                 sites = _by_site(shown.final_sites, change)
-                for line in (*sites, *outcome(change), *cautions(shown)):
+                for line in (*sites, *outcome(change), *_describe_better_round(shown), *cautions(shown)):
                     print(line, flush=True)
             break
     return 0 if state == "finished" else 1

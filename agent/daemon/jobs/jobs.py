@@ -30,6 +30,7 @@ from agent.daemon.jobs.job_privacy import JobPrivacy
 from agent.daemon.jobs.metrics import (
     by_site,
     final_sites,
+    find_better_round,
     mean_over_sites,
     newest,
     newest_unreliable,
@@ -283,6 +284,7 @@ class AdminJobs:
         details.rounds_done = rounds
         details = JobDetails.merge(details, outcome(machine), underway(machine, self._site.site_jobs, monotonic_s()))
         details.mean_over_sites = mean_over_sites(machine, (name for row in rounds for name in row.metrics))
+        details.better_round = find_better_round(machine.job, value.best if value else None, rounds)
         details.final_sites = final_sites(machine.job, await results.by_site(machine), self._name)
         details.training = await self.figures.of_job(machine, self._site.site_jobs.region(machine.job.id))
         details.updates = participants.updates

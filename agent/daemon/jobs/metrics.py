@@ -11,7 +11,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.rounds.evaluation import SiteEvaluation
 from agent.logic.federation.state.history import CommittedRound, stored_metrics
-from agent.logic.federation.state.job_register_transitions import Evaluation, Metrics, length_of
+from agent.logic.federation.state.job_register_transitions import Evaluation, Metrics, better, length_of
 from agent.logic.federation.state.metric_averaging import combine_metrics, measured
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.models.trained_versions import version_name
@@ -21,6 +21,7 @@ from agent.wire.answers.jobs import (
     EvaluatedRound,
     JobOutcome,
     JobProgress,
+    MeasuredRound,
     Measurements,
     NewestRound,
     OpenTraining,
@@ -141,6 +142,17 @@ def _unknown_best(machine: JobMachine) -> str:
     if not best or not known or best.removeprefix("-") in known or (value and value.best):
         return ""
     return f'no site reports "{best.removeprefix("-")}", which best names; there are {", ".join(known)}'
+
+
+def find_better_round(job: Job, best: Evaluation | None, rounds: Iterable[MeasuredRound]) -> int | None:
+    """Return the round that would be the best by its score alone, if it has lost because it lacks held-out rows."""
+    if best is None or not best.rival:  # no later round has had fewer rows
+        return None
+    leader: Evaluation | None = best
+    for row in rounds:
+        if row.round > best.round:
+            leader = better(leader, row.round, best.parameters, tuple(row.metrics.items()), job.best, coverage_by="")
+    return leader.round if leader and leader is not best else None
 
 
 def _evaluation(job: Job, one: Evaluation | None) -> EvaluatedRound | None:

@@ -455,6 +455,8 @@ class JobDetails(JobSummary, JobSites, JobWarnings):
     rounds_done: list[RoundRow]
     final_sites: Sequence[SiteMetrics] = ()
     """What each site has found of the last parameters."""
+    better_round: int | None = None
+    """One of ``rounds_done`` that has a better score than ``best``, but on fewer held-out rows."""
     curves: JobCurves | None = None
     """Only for the web UI."""
 

@@ -239,6 +239,16 @@ def test_the_last_line_of_a_watch_tells_what_the_job_has_made(canned: "CannedSit
     assert "published as digits:a" in shown
 
 
+def test_a_better_round_with_fewer_held_out_rows_is_explained(canned: "CannedSite", atoll: "Atoll") -> None:
+    line = "round 3 scored better than round 2, but on fewer held-out rows"
+    canned.changes = [change("finished", 3)]
+    canned.job_troubles = {"best": {**RESULT, "round": 2}}
+    assert "scored better" not in atoll("job", "show", ID).out
+    canned.job_troubles["better_round"] = 3
+    assert line in atoll("job", "show", ID).out
+    assert line in atoll("job", "watch", ID).out
+
+
 @pytest.mark.parametrize("results", [["not_measured"], []])
 def test_too_few_rows_do_not_prove_that_nothing_was_learned(canned: "CannedSite", atoll: "Atoll", results) -> None:
     checks = [{"name": "learning", "result": result, "reason": "too few rows"} for result in results]

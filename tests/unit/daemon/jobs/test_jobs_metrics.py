@@ -6,11 +6,27 @@ from typing import Any
 
 import pytest
 
-from agent.daemon.jobs.metrics import by_site, newest, newest_unreliable, of_round, outcome, underway, unreliable
+from agent.daemon.jobs.metrics import (
+    by_site,
+    find_better_round,
+    newest,
+    newest_unreliable,
+    of_round,
+    outcome,
+    underway,
+    unreliable,
+)
 from agent.features.privacy.logic.protections import PrivacyProtections
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.federation.state.history import CommittedRound
-from agent.logic.federation.state.job_register_transitions import Contribution, Contributions, JobValue, evaluation
+from agent.logic.federation.state.job_register_transitions import (
+    Contribution,
+    Contributions,
+    JobValue,
+    better,
+    evaluation,
+)
+from agent.wire.answers.jobs import MeasuredRound
 from agent.wire.catalog_documents import Job, Privacy
 
 ROME, BONN, OSLO = (SiteId(name * 32) for name in (b"r", b"b", b"o"))
@@ -126,3 +142,26 @@ def test_only_a_job_that_goes_on_has_time_left(change: dict[str, bool], vacant_s
     running.participant = SimpleNamespace(progress=None)
     running.time_left = SimpleNamespace(left_s=lambda *_: 90.0)
     assert underway(running, SimpleNamespace(region=lambda _: None), 0.0)["left_s"] == left_s
+
+
+@pytest.mark.parametrize(
+    ("best_by", "scores", "rows", "expected"),
+    [
+        ("", (0.8, 0.9, 0.85), (820, 800, 800), 2),
+        ("", (0.8, 0.9, 0.7), (820, 800, 600), 2),
+        ("", (0.8, 0.7, 0.75), (820, 800, 800), None),
+        ("", (0.8, 0.9, 0.95), (820, 800, 800), None),  # the last one wins
+        ("", (0.9, 0.8, 0.7), (800, 820, 800), None),  # the better one came earlier
+        ("-accuracy", (0.8, 0.9, 0.85), (820, 800, 800), None),
+        ("-accuracy", (0.8, 0.7, 0.75), (820, 800, 800), 2),
+    ],
+)
+def test_a_later_round_that_lost_for_lack_of_held_out_rows_is_named(
+    best_by: str, scores: tuple[float, ...], rows: tuple[int, ...], expected: int | None
+) -> None:
+    best, rounds = None, []
+    for number, (score, held_out) in enumerate(zip(scores, rows, strict=True), 1):
+        best = better(best, number, PARAMETERS, (("accuracy", score), ("holdout", held_out)), best_by)
+        rounds.append(MeasuredRound(round=number, metrics={"accuracy": score}))
+
+    assert find_better_round(machine(best_by).job, best, rounds) == expected
