@@ -76,24 +76,29 @@ def first_model(folder, job):
     return read_model(folder, folder / job["start"])
 
 
-def shuffled_steps(folder, job, order):
-    """Return the rows of all epochs, in steps for four workers. `order`: which of the seed's orders, from 0."""
+def shuffled_rows(folder, job, order):
+    """Return the rows of all epochs. `order`: which of the seed's orders, from 0."""
     rows, random = read_rows(folder, "train"), np.random.default_rng([job["seed"], order])
-    shuffled = torch.cat([rows[random.permutation(len(rows))] for _ in range(job["epochs"])])
-    return shuffled.split(WORKERS * job["batch"])
+    return torch.cat([rows[random.permutation(len(rows))] for _ in range(job["epochs"])])
 
 
-def diloco(folder, job, rounds, order):
-    """Train with four equal workers that never fail; return the held-out loss."""
-    outer, steps = Outer(first_model(folder, job)), shuffled_steps(folder, job, order)
-    workers = [Worker(copy.deepcopy(outer.model)) for _ in range(WORKERS)]
-    for steps_of_round in torch.arange(len(steps)).tensor_split(rounds):
-        for number, worker in enumerate(workers):
+def diloco(folder, job, workers_by_round, order):
+    """Train with equal workers, and return the held-out loss.
+
+    `workers_by_round`: how many take part in each round. Fewer make more steps in a row of the same tokens, which
+    lowers the loss of so short a training.
+    """
+    outer, rows = Outer(first_model(folder, job)), shuffled_rows(folder, job, order)
+    workers, done = [Worker(copy.deepcopy(outer.model)) for _ in range(WORKERS)], 0
+    for round_, count in enumerate(workers_by_round, start=1):
+        end = len(rows) if round_ == len(workers_by_round) else done + count * job["round_steps"] * job["batch"]
+        for worker in workers[:count]:
             worker.model.load_state_dict(outer.model.state_dict())
-            for step in steps_of_round.tolist():
-                if len(batch := steps[step][number::WORKERS]):
-                    worker.step(batch, rate_at(step / len(steps), job))
-        outer.step(dict.fromkeys(workers, 1))
+        for step in rows[done:end].split(count * job["batch"]):
+            for worker, batch in zip(workers, step.split(job["batch"]), strict=False):
+                worker.step(batch, rate_at(done / len(rows), job))
+            done += len(step)
+        outer.step(dict.fromkeys(workers[:count], 1))
     return held_out_loss(folder, outer.model)
 
 
@@ -117,7 +122,7 @@ def replay(folder, job, rounds):
 
 def pooled(folder, job):
     """Train one model on the batches of four workers together, as data parallelism does; return the held-out loss."""
-    worker, steps = Worker(first_model(folder, job)), shuffled_steps(folder, job, order=0)
+    worker, steps = Worker(first_model(folder, job)), shuffled_rows(folder, job, order=0).split(WORKERS * job["batch"])
     for step, batch in enumerate(steps):
         worker.step(batch, rate_at(step / len(steps), job))
     return held_out_loss(folder, worker.model)

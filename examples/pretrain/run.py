@@ -185,7 +185,7 @@ def compare(folder, job, rounds, orders):
     step(f"Plain PyTorch trains on the same tokens: with DiLoCo in {len(rounds)} rounds as well, and on pooled data")
     with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
         replay = pool.submit(plain.replay, folder, job, rounds)
-        dilocos = [pool.submit(plain.diloco, folder, job, len(rounds), order) for order in range(orders)]
+        dilocos = [pool.submit(plain.diloco, folder, job, [*map(len, rounds)], order) for order in range(orders)]
         pooled = pool.submit(plain.pooled, folder, job)
     atoll = plain.held_out_loss(folder, plain.read_model(folder, folder / "result/final.safetensors"))
     of_orders = [diloco.result() for diloco in dilocos]
