@@ -59,13 +59,15 @@ async def answer_survey(core: Core, figures: TrainingFigures, request: web.Reque
 
 
 async def _find_sites(core: Core, job: Job) -> tuple[dict[str, SiteRecord], list[str]]:
-    """Return the living sites that offer the job its data, and the names of those that do not tell."""
+    """Return the sites that offer the job their data and are not drained, and the names of those that do not tell."""
     site = core.site
     living = [site.swim.record, *(member.record for member in site.swim.members().values() if member.state == "alive")]
     records = {
         name_of(site, record.site): record
         for record in living
-        if supports(record, capability_for_job(job)) and site.site_jobs.may_hold(job, record.site)
+        if record.status == "alive"
+        and supports(record, capability_for_job(job))
+        and site.site_jobs.may_hold(job, record.site)
     }
     body = BODIES.pack(replace(job, deploy_sites=()))  # that list may be too long for a question
     drafted = JOB_READINESS.arguments(body=base64.b64encode(body).decode())

@@ -1,11 +1,12 @@
 """Measures how fast this site receives from another, for the estimate of a job's rounds.
 
 The rates of past fetches do not tell: a source shares its link among all readers, and small blobs never fill it. So the
-site asks for filler, in bursts that grow until one takes long enough to be timed.
+site asks for filler, and keeps several calls open for some seconds. Single bursts would mostly time TCP's start and its
+recovery from losses, and so find half of a slow link's speed.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 from agent.daemon.core.feature_interface import Core
@@ -16,16 +17,19 @@ from agent.wire.question_types import LinkFiller, LinkSpeed
 from agent.wire.questions import LINK_FILLER
 
 CALLS_AT_ONCE: Final = 8
-"""A burst of the largest answers then has the bytes that 1 Gbit/s holds in a round trip of 64 ms."""
+"""So many of the largest answers have the bytes that 1 Gbit/s holds in a round trip of 64 ms."""
 FILLER_BYTES_MIN: Final = 4 << 10
 FILLER_BYTES_MAX: Final = ANSWER_BYTES_MAX - 1024
 """The rest is for the answer's other keys."""
-BURST_S: Final = 0.4
-"""A shorter burst may fit into the allowance of a traffic shaper."""
-TIMED_BURSTS: Final = 3
-"""The fastest counts, because TCP starts slowly and other traffic interferes. All bursts have under 40 MiB."""
-TEST_S: Final = 4.0
-"""No burst begins later, so that a slow link is measured within the time limit of a question."""
+CALL_S: Final = 0.3
+"""The filler grows while calls take less, beside the round trip. It must stay small, because a run awaits its calls."""
+WARM_UP_S: Final = 1.5
+"""This run is not timed: TCP starts slowly, and a traffic shaper has an allowance at first."""
+TIMED_S: Final = 3.0
+"""All timed runs together. No call begins later, so that a slow link is measured within a question's time limit."""
+RUN_BYTES: Final = 8 << 20
+RUNS_MAX: Final = 3
+"""On a fast link a run soon has its bytes. The fastest then counts, because other traffic interferes."""
 
 
 class LinkTests:
@@ -66,22 +70,45 @@ class LinkTests:
             raise Refused("its link is metered")
 
     async def _measure(self, source: str) -> LinkSpeed:
-        await self._time_burst(source, 0)  # makes the connections
-        round_trip_s, limit = min([await self._time_burst(source, 0, calls=1) for _ in range(TIMED_BURSTS)])
-        until, count = monotonic_s() + TEST_S, FILLER_BYTES_MIN
-        rates: list[float] = []
-        while len(rates) < TIMED_BURSTS and (not rates or monotonic_s() < until):
-            took_s, _ = await self._time_burst(source, count)
-            sending_s = max(took_s - round_trip_s, took_s / 2)  # the round trip may have been an unusually long one
-            if sending_s >= BURST_S or count == FILLER_BYTES_MAX or monotonic_s() >= until:
-                rates.append(CALLS_AT_ONCE * count / sending_s)
-            else:
-                count = min(2 * count, FILLER_BYTES_MAX)
-        rate = min(max(rates), limit) if limit > 0 else max(rates)
-        return {"bytes_per_s": rate, "round_trip_s": round_trip_s}
+        async def ask(count: int) -> LinkFiller:
+            return await self._core.questions.ask(source, LINK_FILLER, LINK_FILLER.arguments(bytes=count))
 
-    async def _time_burst(self, source: str, count: int, calls: int = CALLS_AT_ONCE) -> tuple[float, int]:
-        """Return the seconds until all answers are here, and the source's limit."""
-        began, asked = monotonic_s(), LINK_FILLER.arguments(bytes=count)
-        answers = await asyncio.gather(*(self._core.questions.ask(source, LINK_FILLER, asked) for _ in range(calls)))
-        return monotonic_s() - began, answers[0]["limit_bytes_per_s"]
+        connecting = await asyncio.gather(*(ask(0) for _ in range(CALLS_AT_ONCE)))
+        round_trip_s = min([await _time(ask(0)) for _ in range(RUNS_MAX)])
+        rate = await measure_rate(ask, round_trip_s)
+        limit = connecting[0]["limit_bytes_per_s"]
+        return {"bytes_per_s": min(rate, limit) if limit > 0 else rate, "round_trip_s": round_trip_s}
+
+
+async def measure_rate(ask: Callable[[int], Awaitable[object]], round_trip_s: float) -> float:
+    """Return the bytes a second that arrive; ``ask`` fetches so many."""
+    filler_bytes = FILLER_BYTES_MIN
+
+    async def run(until: float) -> float:
+        asked_bytes = 0
+
+        async def keep_asking() -> None:
+            nonlocal asked_bytes, filler_bytes
+            while True:
+                count = filler_bytes
+                asked_bytes += count
+                if await _time(ask(count)) < round_trip_s + CALL_S:
+                    filler_bytes = max(filler_bytes, min(2 * count, FILLER_BYTES_MAX))
+                if asked_bytes >= RUN_BYTES or monotonic_s() >= until:
+                    return
+
+        took_s = await _time(asyncio.gather(*(keep_asking() for _ in range(CALLS_AT_ONCE))))
+        return asked_bytes / max(took_s - round_trip_s, took_s / 2)  # the round trip may have been unusually long
+
+    await run(monotonic_s() + WARM_UP_S)
+    until = monotonic_s() + TIMED_S
+    rates = [await run(until)]
+    while len(rates) < RUNS_MAX and monotonic_s() < until:
+        rates.append(await run(until))
+    return max(rates)
+
+
+async def _time(work: Awaitable[object]) -> float:
+    began = monotonic_s()
+    await work
+    return monotonic_s() - began
