@@ -7,9 +7,9 @@ Four sites train a GPT with 172,352 weights. One is slower, one joins late, and 
 float32. `small` has `update_bits = 4`, `result_bits = 4` and `ranges = 4`, and `overlap` adds `overlap = 0.2`.
 
 The *replay* is a plain DiLoCo loop in float32 and without overlap, with the batches, learning rates and weights of
-Atoll's committed updates. The difference from it is what Atoll's exchange costs. *Plain DiLoCo* has as many equal workers
-in each round as Atoll had sites, and is the mean over three other orders of the rows. A negative difference means that
-Atoll's loss is lower.
+Atoll's committed updates. The difference from it is what Atoll's exchange costs. *Plain DiLoCo* has as many equal
+workers in each round as Atoll had sites, and is the mean over three other orders of the rows. A negative difference
+means that Atoll's loss is lower.
 [The example](../../examples/pretrain/README.md#the-comparison) tells the limits of the comparison.
 """
 

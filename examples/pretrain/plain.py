@@ -82,19 +82,18 @@ def shuffled_rows(folder, job, order):
     return torch.cat([rows[random.permutation(len(rows))] for _ in range(job["epochs"])])
 
 
-def diloco(folder, job, workers_by_round, order):
+def diloco(folder, job, sizes, order):
     """Train with equal workers, and return the held-out loss.
 
-    `workers_by_round`: how many take part in each round. Fewer make more steps in a row of the same tokens, which
+    `sizes`: the workers and the rows of each round. Fewer workers make more steps in a row of the same tokens, which
     lowers the loss of so short a training.
     """
     outer, rows = Outer(first_model(folder, job)), shuffled_rows(folder, job, order)
     workers, done = [Worker(copy.deepcopy(outer.model)) for _ in range(WORKERS)], 0
-    for round_, count in enumerate(workers_by_round, start=1):
-        end = len(rows) if round_ == len(workers_by_round) else done + count * job["round_steps"] * job["batch"]
+    for count, samples in sizes:
         for worker in workers[:count]:
             worker.model.load_state_dict(outer.model.state_dict())
-        for step in rows[done:end].split(count * job["batch"]):
+        for step in rows[done : done + samples].split(count * job["batch"]):
             for worker, batch in zip(workers, step.split(job["batch"]), strict=False):
                 worker.step(batch, rate_at(done / len(rows), job))
             done += len(step)

@@ -42,7 +42,7 @@ EXCHANGES = {
     "small": {"update_bits": 4, "result_bits": 4, "ranges": 4, "overlap": 0.0},
     "overlap": {"update_bits": 4, "result_bits": 4, "ranges": 4, "overlap": 0.2},
 }
-ORDERS = 3  # of the rows, for plain DiLoCo, whose loss varies by 3 % with the order
+ORDERS = 3  # of the rows, for plain DiLoCo, whose loss varies by up to 4 % with the order
 DIFFERENCES_MAX = {"plain DiLoCo": 0.02, "replay": 0.01}
 OVERLAP_DIFFERENCE_MAX = 0.03
 HALT_S, HALTS_BETWEEN_SEARCHES = 0.05, 20
@@ -183,9 +183,10 @@ def count_early_steps(rounds):
 def compare(folder, job, rounds, orders):
     """Print and return the held-out losses by their names, and those of plain DiLoCo for each order of the rows."""
     step(f"Plain PyTorch trains on the same tokens: with DiLoCo in {len(rounds)} rounds as well, and on pooled data")
+    sizes = [(len(counted), sum(update.samples for update in counted)) for counted in rounds]
     with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
         replay = pool.submit(plain.replay, folder, job, rounds)
-        dilocos = [pool.submit(plain.diloco, folder, job, [*map(len, rounds)], order) for order in range(orders)]
+        dilocos = [pool.submit(plain.diloco, folder, job, sizes, order) for order in range(orders)]
         pooled = pool.submit(plain.pooled, folder, job)
     atoll = plain.held_out_loss(folder, plain.read_model(folder, folder / "result/final.safetensors"))
     of_orders = [diloco.result() for diloco in dilocos]
