@@ -70,3 +70,16 @@ def test_a_shipped_recipe_is_estimated_too(sites: list[Daemon]) -> None:
 def test_a_link_test_checks_its_arguments(sites: list[Daemon], question: str, arguments: Json, said: str) -> None:
     with pytest.raises(AtollError, match=said):
         sites[0].admin.post(f"/1/sites/munich/{question}", {"arguments": arguments})
+
+
+def test_a_drained_site_is_not_counted(sites: list[Daemon]) -> None:
+    """Last, because the site stays drained."""
+    berlin, munich, _ = sites
+    (file := berlin.folder / "drained.toml").write_text('name = "d"\ndataset = "rows"\nrecipe = "mnist-2nn"\n')
+
+    def count_sites() -> str:
+        return berlin.json("job", "submit", str(file), "--dry-run", "--link-mbit", "50")["rests_on"]["sites"]
+
+    assert count_sites() == "2 sites offer the data"
+    munich.cli("drain")
+    wait_for(lambda: count_sites().endswith("1 site offers the data"), 30, "munich is not counted", sites)
