@@ -11,6 +11,7 @@ The state machines are real. Links, disks, membership and work are simulated (`a
 noticed after 17 to 21 s, and the work takes the time of a host with four cores and a disk of 2 GB/s. Sites neither
 fetch shards nor evaluate. Shares are of the time in which a site is up. A site *catches up* from its start to its first
 step. Steps are not *counted* if their site is lost before the round is committed, or if it delivers too late.
+Without losses (`python -m agent.simulation busy --sites 200 --lost 0`), the busiest site sends as much as the median.
 """
 
 import tempfile
