@@ -26,6 +26,8 @@ from report import Row, check_complete, leave_out, publish, row
 
 EXCHANGES = ("plain", "small", "overlap")
 SEEDS = (1, 2, 3)
+GOAL_PERCENT = {"plain": 2, "small": 1, "overlap": 3}
+"""From plain DiLoCo. The example allows `small` more, because the order of the rows alone can cost as much."""
 
 
 def main() -> int:
@@ -39,7 +41,7 @@ def main() -> int:
         for exchange in args.exchanges:
             title = f"{exchange}, seed {seed}"
             if figures := run_example(exchange, seed):
-                publish("pretrain", {title: list_rows(figures)})
+                publish("pretrain", {title: list_rows(figures, GOAL_PERCENT[exchange])})
             else:
                 failed.append(title)
     for title in failed:
@@ -57,16 +59,17 @@ def run_example(exchange: str, seed: int) -> dict[str, Any]:
         return json.loads(file.read_text()) if file.exists() else {}
 
 
-def list_rows(figures: dict[str, Any]) -> list[Row]:
+def list_rows(figures: dict[str, Any], goal_percent: float) -> list[Row]:
     """Return the table of one run."""
     losses = figures["losses"]
     others = {"replay": losses["replay"], "plain DiLoCo": figures["orders"], "pooled data": losses["pooled data"]}
     rows = [row("held-out loss", losses["Atoll"], others=others, of=fmean)]
     for name in ("replay", "plain DiLoCo"):
-        difference, limit = 100 * (losses["Atoll"] / losses[name] - 1), 100 * figures["limits"][name]
+        difference = 100 * (losses["Atoll"] / losses[name] - 1)
+        limit = min(goal_percent, 100 * figures["limits"][name])
         rows.append(row(f"difference from {name}", difference, "%", limit))
         if abs(difference) > limit:  # a goal has only one side
-            rows[-1]["note"] = f"This run misses the example's limit: {limit:g} % above or below {name}."
+            rows[-1]["note"] = f"This run misses the goal: at most {limit:g} % above or below {name}."
     return [*rows, row("early steps", 100 * figures["early_share"], "%"), row("rounds", figures["rounds"])]
 
 
