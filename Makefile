@@ -131,10 +131,10 @@ bench: system-setup ## every benchmark; results go to benchmarks/results
 bench-%: system-setup ## one benchmark: bench-mesh runs benchmarks/bench_mesh.py
 	$(BIN)/python benchmarks/bench_$*.py
 
-gpu: ## serving and training on this machine's NVIDIA GPU
+gpu: ## serving and training on this machine's NVIDIA GPU; CONFIG=FILE adds the engines in these settings
 	@test -e /dev/nvidiactl -o -e /dev/nvmap || { echo "there is no NVIDIA GPU here"; exit 1; }
 	@packaging/setup.sh --extras=gpu,train,language,test
-	$(BIN)/atoll doctor --gpu
+	$(BIN)/atoll doctor --gpu $(if $(CONFIG),--config $(CONFIG))
 	$(BIN)/python -m pytest -q tests/real_gpu.py
 	$(BIN)/python -m pytest -q tests/process/real_gpu_training.py
 

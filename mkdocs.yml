@@ -99,6 +99,8 @@ nav:
           - publish/tables.md
           - publish/language-models.md
           - publish/precision.md
+          - publish/engines.md
+          - publish/adapters.md
           - publish/gguf.md
           - publish/upstreams.md
           - publish/placement.md
@@ -180,6 +182,7 @@ nav:
           - reference/rollouts.md
           - reference/shadow-evaluation.md
           - reference/autoscaling.md
+          - reference/engines.md
           - reference/upstreams.md
           - reference/fallback.md
           - reference/outlier-detection.md

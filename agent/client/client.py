@@ -265,6 +265,8 @@ class Client:
         them. The rows are not published.
 
         A ``torch.nn.Module`` needs an ``example``, a batch that it takes, which is not published either.
+
+        ``engine_option`` may be a dictionary: ``engine="vllm", engine_option={"max-model-len": 8192}``.
         """
         commands = self._local()
         options["name"] = name

@@ -16,6 +16,7 @@ from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
 from agent.logic.serving.fair_queue import read_share
 from agent.logic.site.transfer_hours import read_hours
 from agent.wire.limits import NAME_CHARS_MAX
+from agent.wire.model_kinds import FOLDER_KINDS
 
 HOST_CHARS_MAX = 64
 """As ``agent.wire.membership_records.Endpoint``: an address must fit a site's record."""
@@ -51,6 +52,10 @@ IS_MODEL_OR_EMPTY = Matches(re.compile(f"(?:{MODEL.pattern})?"), "it must be the
 IS_MODEL_WITH_GPUS = Matches(
     re.compile(rf"{MODEL.pattern}=[\w/-]+(?:,[\w/-]+)*"), "it must be a model's name and its GPUs, such as 'ocr=0,1'"
 )
+IS_ASSIGNMENT = Matches(
+    re.compile(r"[A-Za-z_]\w*=[^\0]*"), "it must be a variable and its value, such as 'NCCL_DEBUG=INFO'"
+)
+IS_ENGINE = Matches(re.compile("|".join(FOLDER_KINDS)), "it must be vllm, sglang or transformers")
 IS_MODEL_OR_STAR = Matches(
     re.compile(rf"\*|{MODEL.pattern}"), "it must be '*' or a model's name: letters, digits, '.', '_' and '-'"
 )

@@ -10,7 +10,7 @@ from types import MappingProxyType
 from typing import Annotated, TypeVar
 
 from agent.config.feature_sections import name_section, with_feature_sections
-from agent.config.field_validators import IS_NAME, split_host_port
+from agent.config.field_validators import IS_ENGINE, IS_NAME, split_host_port
 from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetSection
 from agent.config.sections.maintenance import MaintenanceSection
 from agent.config.sections.monitoring import LogSection, TracingSection
@@ -29,7 +29,13 @@ from agent.config.sections.people import (
     SnapshotsSection,
     stricter_review,
 )
-from agent.config.sections.serving import UPSTREAMS_MAX, ServingSection, UpstreamSection, no_longer_public
+from agent.config.sections.serving import (
+    UPSTREAMS_MAX,
+    EngineSection,
+    ServingSection,
+    UpstreamSection,
+    no_longer_public,
+)
 from agent.config.sections.site import (
     RUNTIME_DIR,
     STATE_DIR,
@@ -44,7 +50,9 @@ from agent.config.sections.training import TrainingSection
 from agent.foundation.setting_declaration import named_tables, section
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.foundation.toml_reading import Keys, LengthLimit
+from agent.wire.engines import LLAMA_SERVER
 from agent.wire.internal.collected_data import LABELLED
+from agent.wire.model_kinds import FOLDER_KINDS
 
 T = TypeVar("T")
 
@@ -73,6 +81,9 @@ class SiteSettings:
     upstreams: Annotated[Mapping[str, UpstreamSection], LengthLimit(UPSTREAMS_MAX), Keys(IS_NAME)] = named_tables(
         example="big", is_live=True, stricter=no_longer_public
     )
+    engines: Annotated[Mapping[str, EngineSection], LengthLimit(len(FOLDER_KINDS)), Keys(IS_ENGINE)] = named_tables(
+        example="vllm"
+    )
     snapshots: SnapshotsSection = section(SnapshotsSection)
     remote_access: RemoteAccessSection = section(RemoteAccessSection)
     hardware: HardwareSection = section(HardwareSection)
@@ -100,6 +111,12 @@ class SiteSettings:
         """Return the tables of a feature's section with free names, by their dataclass."""
         found: Mapping[str, T] = getattr(self, name_section(part))
         return found
+
+    def find_engines(self) -> dict[str, str]:
+        """Return the program of each engine that is installed, by the engine's name."""
+        programs = {name: engine.find_program() for name, engine in self.engines.items()}
+        programs[LLAMA_SERVER.name] = self.serving.llama_server.find_program()
+        return {name: program for name, program in programs.items() if program}
 
     @property
     def state_dir(self) -> Path:

@@ -86,6 +86,8 @@ class Capability(IntEnum):
     """It answers ``live-requests``."""
     SPLITS_JOBS = 30
     """It reads a ``SplitJob``, knows shared datasets, and weights updates by their work."""
+    ENGINES = 31
+    """It serves Hugging Face folders with an engine, and adapters."""
 
 
 OWN_LEVEL: Final = int(max(Capability))

@@ -45,6 +45,55 @@ class Body(Struct):
     """The content of a document. Each subclass has a row in ``wire/documents/kinds.py``."""
 
 
+class GpuNeeds(Struct):
+    """What an engine needs of a site's GPUs for one copy of a model."""
+
+    bytes: Counter
+    """The weights, and the KV cache of one long request. The GPUs of a copy divide that among them."""
+    counts: Annotated[tuple[Annotated[int, Range(1, 64)], ...], AtMost(8)] = (1,)
+    """The numbers of GPUs among which the engine can divide the model, ascending. A site takes the first that fits."""
+    share: Annotated[float, Range(0.0, 1.0)] = 0.0
+    """The share of each GPU's memory that the publisher has asked for; 0: the GPU is the model's alone."""
+    adapter_bytes: Counter = 0
+    """The part of the room for adapters that the GPUs divide among them.
+
+    The catalog has this and the next for one adapter of rank 1. A site multiplies them (``with_adapter_slots``).
+    """
+    adapter_bytes_each: Counter = 0
+    """The part of which each GPU has a copy."""
+
+
+MODULES_MAX = 48
+"""Kinds of linear modules in a model's layers: 7 in Llama, about 30 with experts and a vision tower."""
+MODULE_CHARS_MAX = 64
+BASE_NAME_CHARS_MAX = 200
+
+
+class ModuleShape(Struct):
+    """A linear module that some of a model's layers have."""
+
+    module: Annotated[str, AtMost(MODULE_CHARS_MAX)]
+    """Its path within the layer, as transformers names it: ``self_attn.q_proj``."""
+    inputs: Counter
+    """This and the next are 0 if quantization hides them."""
+    outputs: Counter
+    layers: Counter
+    """The number of the last layer that has it, from 1."""
+
+
+class BaseOutline(Struct):
+    """What the push of an adapter has to know of its base, whose files may be at other sites."""
+
+    architecture: Annotated[str, AtMost(MODULE_CHARS_MAX)]
+    names: Annotated[tuple[Annotated[str, AtMost(BASE_NAME_CHARS_MAX)], ...], AtMost(4)]
+    """Its repository at Hugging Face; without one, what its files call it."""
+    modules: Annotated[tuple[ModuleShape, ...], AtMost(MODULES_MAX)]
+    is_complete: bool = True
+    """Whether ``modules`` has all that an adapter can change."""
+    generates: bool = True
+    """False for a model that makes embeddings or reranks."""
+
+
 class ModelVersion(Body):
     """One version of a model and its file."""
 
@@ -118,6 +167,14 @@ class ModelVersion(Body):
 
     ``check_document`` sets it, and it is signed when an admin takes the document over. Older sites ignore it.
     """
+    gpu_needs: GpuNeeds | None = omitted(None)
+    """Set for a Hugging Face folder that an engine serves."""
+    base: Annotated[str, AtMost(2 * NAME_CHARS_MAX + 1)] = omitted("")
+    """For an adapter: ``NAME:VERSION`` of the model that it changes."""
+    outline: BaseOutline | None = omitted(None)
+    """Set if its engine takes adapters. Pushes before 0.6 leave it out."""
+    engine_options: Annotated[tuple[Annotated[str, AtMost(128)], ...], AtMost(64)] = omitted(())
+    """As ``--engine-option`` takes them, for display and for the next push. Sites use those in its archive."""
 
     @property
     def digest(self) -> Digest:
@@ -132,6 +189,11 @@ class ModelVersion(Body):
     def as_kind(self, kind: ModelKind, upstream: str = "") -> Self:
         """Return it with the fields that store ``kind``; ``upstream`` is for a kind that needs one."""
         return replace(self, is_code=kind.needs_approval, is_language=kind.takes_text, upstream=upstream or kind.mark)
+
+    @property
+    def base_name(self) -> str:
+        """For an adapter, the name of its base model."""
+        return self.base.partition(":")[0]
 
     @property
     def upstream_name(self) -> str:
@@ -276,6 +338,10 @@ class Deployment(Body):
     def asks_for_hardware(self) -> bool:
         """Whether it has needs of which only each site knows whether it meets them."""
         return bool(self.accelerator or self.memory_bytes_min or self.power_free_w_min)
+
+    def without_replicas(self) -> Self:
+        """Return what it means for an adapter, whose copies are those of its base model."""
+        return replace(self, replicas=0, replicas_max=0) if self.replicas or self.replicas_max else self
 
     def readable_by_older_sites(self) -> Self:
         """Return it with the ``replicas`` that goes with ``replicas_max``."""
@@ -538,6 +604,8 @@ class Job(Body):
 
     It is not derived from those two, because earlier releases pack and store a document with both as ``ProtectedJob``.
     """
+    publish_base: Annotated[str, AtMost(2 * NAME_CHARS_MAX + 1)] = omitted("")
+    """``NAME:VERSION`` of the model for which it publishes its LoRA adapter; empty: it publishes a whole model."""
 
     @property
     def shared_name(self) -> str:
@@ -559,6 +627,11 @@ class Job(Body):
         has_new_exchange = self.has_small_results or self.overlap or self.cuts_quantized_updates
         has_new_exchange = has_new_exchange or self.ranges > OLDER_RANGES_MAX
         return bool(self.shared_name or self.shared_data or has_length or self.takes_run or has_new_exchange)
+
+    @property
+    def travels_as_split(self) -> bool:
+        """Whether it is packed as a ``SplitJob``. Older sites would take its adapter for an ONNX model."""
+        return self.is_split or bool(self.publish_base)
 
     @property
     def may_tie_once(self) -> bool:
@@ -646,7 +719,7 @@ class PersonJob(Struct):
 
 
 class SplitJob(Struct):
-    """As ``ProtectedJob``, for any job that ``is_split`` (``Capability.SPLITS_JOBS``)."""
+    """As ``ProtectedJob``, for any job that ``travels_as_split`` (``Capability.SPLITS_JOBS``)."""
 
     job: Job
 

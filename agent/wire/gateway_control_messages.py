@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.read_only_dataclass import read_only
-from agent.wire.catalog_documents import BlobDigest, Policy
+from agent.wire.catalog_documents import BlobDigest, ModelVersion, Policy
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.documents.fallback import AFTER_S_MAX
 from agent.wire.gateway_settings import GatewaySettings
@@ -57,6 +57,7 @@ ENDED_MODELS_MAX = 1000
 # --- control -> gateway --------------------------------------------------------------------------
 BEING_FETCHED, BEING_READ, BEING_LOADED = "being fetched", "its code is being read", "being loaded"
 """Reasons of a ``LocalModel`` that will be ready in a moment."""
+WAITS_FOR_BASE = "it waits for its base model"
 
 
 class LocalModel(Struct):
@@ -87,6 +88,10 @@ class LocalModel(Struct):
     """The version to which this site returns if this one fails its rollout."""
     outlasts_drain: bool = False
     """This site is drained, but answers other sites until the copy has a successor."""
+    base_key: Annotated[bytes, AtMost(8)] = b""
+    """For an adapter: the version that it changes."""
+    load_us: Counter = 0
+    """The time to load an adapter that is ready, but not in its engine's memory."""
 
     @property
     def is_about_to_be_ready(self) -> bool:
@@ -133,6 +138,16 @@ class KnownModel(Struct):
     graph: Annotated[bytes, AtMost(32)] = b""
     weights: Annotated[bytes, AtMost(32)] = b""
     """Its first two files, if it has more than one: an ONNX graph says where the tensors of its weights are."""
+    base_name: Name = ""
+    base_key: Annotated[bytes, AtMost(8)] = b""
+    """For an adapter: the version that it changes. Its ``residency`` is then what both allow."""
+    mark: Name = ""
+    """For an adapter that ``follows_demand``; see ``placement_messages.with_mark``."""
+
+    @property
+    def queue_key(self) -> bytes:
+        """The version whose speed, queue and engine its requests have."""
+        return self.base_key or self.key
 
     @property
     def kind(self) -> ModelKind:
@@ -157,7 +172,7 @@ class RemoteSite(Struct):
     load: Annotated[float, Range(0.0, 1e6)]
     """As membership has heard it; 0 if that may be long ago."""
     serving: tuple[Served, ...]
-    """Language models, whose times for a token do not fit into ``inventory``."""
+    """Language models, whose times for a token do not fit into ``inventory``; a long one has them too."""
     inventory: Annotated[bytes, AtMost(2 * INVENTORY_ENTRY_BYTES * INVENTORY_MAX)] = b""
     """Its other models, served or refused; packed (``wire/model_inventory.py``).
 
@@ -189,9 +204,14 @@ class RemoteSite(Struct):
     def served(self, key: bytes) -> Served | None:
         """Its entry for a model; None if it does not serve it."""
         found = find_model(self.inventory, key)
-        if found is None:
-            found = next((served for served in self.serving if served.key == key), None)
+        if self.serving and (found is None or not found.is_refused):
+            found = next((served for served in self.serving if served.key == key), found)
         return None if found is None or found.is_refused else found
+
+    def times_of(self, model: KnownModel) -> Served | None:
+        """As ``served``, but with the base's entry for an adapter."""
+        found = self.served(model.key)
+        return self.served(model.base_key) or found if found is not None and model.base_key else found
 
     def says_failing(self, key: bytes) -> bool:
         """Whether it says that a model fails its requests now. Over a metered link, its word may be hours old."""
@@ -290,6 +310,8 @@ class WorkerHolds(Struct):
     server_group: Text = ""
     places: Counter = 0
     """For an upstream model: ``server_group`` and ``requests`` of ``ModelLoaded``."""
+    slots: Counter | None = None
+    """For an engine: how many slots of this connection may be used; None: all."""
 
 
 class MovableModels(Struct):
@@ -630,6 +652,9 @@ class LastTextRequest(Struct):
     answer: Counter
     known: Annotated[tuple[tuple[Site, Counter], ...], AtMost(KNOWN_MAX)]
     """How much of the prompt some sites had read before."""
+    load_us: Counter = 0
+    loaded: Annotated[tuple[Site, ...], AtMost(KNOWN_MAX)] = ()
+    """See ``TextLength``."""
 
 
 class Counted(Struct):
@@ -778,3 +803,9 @@ FROM_GATEWAY = Tagged(
 def model_key(name: str, version: str) -> bytes:
     """The 8-byte key of a model version (first bytes of SHA-256 of ``name:version``)."""
     return hashlib.sha256(f"{name}:{version}".encode()).digest()[:8]
+
+
+def base_key(adapter: ModelVersion) -> bytes:
+    """The key of the version that an adapter changes."""
+    name, _, version = adapter.base.partition(":")
+    return model_key(name, version)

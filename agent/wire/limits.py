@@ -119,6 +119,9 @@ which Linux allows 253 descriptors."""
 OLDER_MODEL_FILES_MAX = 64
 """A site without ``Capability.STREAMS_BLOBS`` cannot read the document of a version that has more."""
 
+ADAPTERS_MAX = 2000
+"""Adapters of one model version at a site. llama-server gets their paths in one argument, of at most 128 KiB."""
+
 NAME_CHARS_MAX = 64
 """Names of sites, models and jobs: ``[a-z0-9]([a-z0-9._-]*)``; never a path."""
 

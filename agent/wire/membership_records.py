@@ -215,13 +215,17 @@ class InboundBlock(IntFlag):
 class Feature(IntFlag):
     """What a site's machine has or its operator allows. What its release can do is a ``Capability``.
 
-    Only 256, 512, 1024 and 2048 are free: releases 0.2 to 0.4 reject a record with a bit above 32768.
+    Only 2048 is free: releases 0.2 to 0.4 reject a record with a bit above 32768.
     """
 
     RELAY = 2
     """Its operator lets it be a home and a relay."""
     LLAMA_SERVER = 32
     """It has llama.cpp's ``llama-server``, with which it serves GGUF files as they are."""
+    VLLM = 256
+    SGLANG = 512
+    TRANSFORMERS_SERVE = 1024
+    """Its operator has named these engines."""
     LAUNCHER = 8192
     """It trains on the hosts of an engine, so its rounds may wait in a queue."""
 

@@ -52,9 +52,19 @@ def failing_key(key: bytes) -> bytes:
     return bytes(byte ^ 0x33 for byte in key)
 
 
+def switch_key(model: str) -> bytes:
+    """Return the key that a site announces as refused while it loads a model in an engine, or waits for its turn to."""
+    return hashlib.sha256(b"atoll switch\0" + model.encode()).digest()[:KEY_BYTES]
+
+
 def former_key(key: bytes, former: bytes) -> bytes:
     """Return the key that a site announces as refused after ``former`` has answered for a failed load."""
     return bytes(byte ^ other ^ 0x0F for byte, other in zip(key, former, strict=True))
+
+
+def no_adapters_key(engine: str) -> bytes:
+    """Return the key that a site announces as refused if its operator has switched an engine's adapters off."""
+    return hashlib.sha256(f"no adapters {engine}".encode()).digest()[:KEY_BYTES]
 
 
 def pace_of(served: Served) -> int:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final, Literal
 
 from agent.foundation.frozen_struct import Struct
+from agent.wire.engines import LLAMA_SERVER, SGLANG, TRANSFORMERS_SERVE, VLLM
 
 HUGE_PAGES: Final = "glibc.malloc.hugetlb=1"
 """Puts the weights of a language model, which are read for each token, into huge pages: tokens come 7 % sooner."""
@@ -29,7 +30,7 @@ class ModelKind(Struct, kw_only=True):
     # --- its worker ---
     worker: str = ""
     """Module that runs it; empty if a feature names that in ``models`` of its manifest."""
-    settings: Literal["onnx", "code", "language", "pipeline", "upstream", "llama_server"]
+    settings: Literal["onnx", "code", "language", "pipeline", "upstream", "engine"]
     """The message of ``wire/worker_settings.py`` that the worker starts with."""
     is_shared: bool = False
     """All its models run in the same workers; otherwise each has processes of its own."""
@@ -61,8 +62,10 @@ class ModelKind(Struct, kw_only=True):
     """Only sites with these packages serve it. A version names further ones after its mark: ``@NAME/av,timm``."""
     needs_upstream: bool = False
     """Only sites that have its server among their ``[upstreams]`` serve it."""
-    needs_llama_server: bool = False
-    """Only sites that have llama.cpp's ``llama-server`` serve it."""
+    engine: str = ""
+    """The program that a site starts for it, a key of ``ENGINES``. Only sites that have the program serve it."""
+    is_adapter: bool = False
+    """It has no worker: the engine of ``ModelVersion.base`` applies it. So only sites with that model serve it."""
     takes_golden: bool = True
     """It can be held to a golden question."""
 
@@ -122,17 +125,35 @@ UPSTREAM: Final = ModelKind(
 GGUF: Final = ModelKind(
     name="gguf",
     mark="@gguf",
-    settings="llama_server",
+    settings="engine",
     is_concurrent=True,
     tries_gpu=True,
     spans_gpus=True,
     keeps_trying=True,
-    needs_llama_server=True,
+    engine=LLAMA_SERVER.name,
     takes_golden=False,
     streams=True,
     takes_text=True,
     passes_through=True,
 )
+FOLDER_KINDS: Final = {
+    engine.name: replace(GGUF, name=name, mark=f"@{name}", spans_gpus=False, engine=engine.name)
+    for engine, name in ((VLLM, "vllm"), (SGLANG, "sglang"), (TRANSFORMERS_SERVE, "transformers-serve"))
+}
+"""Hugging Face folders, by the engine that serves them."""
+ADAPTER: Final = ModelKind(
+    name="adapter",
+    mark="@adapter",
+    settings="engine",
+    is_concurrent=True,
+    keeps_trying=True,
+    is_adapter=True,
+    takes_golden=False,
+    streams=True,
+    takes_text=True,
+    passes_through=True,
+)
+"""A LoRA adapter."""
 PIPELINE: Final = ModelKind(
     name="pipeline",
     mark="@pipeline",
@@ -164,16 +185,31 @@ LIBRARY: Final = ModelKind(name="library", mark="@library", settings="code", nee
 """A model of tables that is not converted."""
 
 KINDS: Final = {
-    kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF, PIPELINE, TRANSFORMERS, LOAD, LIBRARY)
+    kind.name: kind
+    for kind in (
+        ONNX,
+        CODE,
+        LANGUAGE,
+        UPSTREAM,
+        GGUF,
+        PIPELINE,
+        TRANSFORMERS,
+        LOAD,
+        LIBRARY,
+        ADAPTER,
+        *FOLDER_KINDS.values(),
+    )
 }
 
 
 def stored_kind(*, is_code: bool, is_language: bool, upstream: str) -> ModelKind:
     """Return the kind that these fields of a ``ModelVersion`` stand for."""
     if upstream:
-        return next(
-            (kind for kind in KINDS.values() if kind.mark and kind.mark == upstream.partition("/")[0]), UPSTREAM
-        )
+        mark = upstream.partition("/")[0]
+        for kind in KINDS.values():  # quicker than a generator, and it runs for each of thousands of adapters
+            if kind.mark == mark and mark:
+                return kind
+        return UPSTREAM
     if is_language:
         return LANGUAGE
     return CODE if is_code else ONNX

@@ -12,12 +12,26 @@ ROWS_MAX: Final = 256
 REASON_CHARS_MAX: Final = 800
 ONLY_HERE: Final = (".",)
 """The label of requests that may not leave their site. No jurisdiction has this name."""
+MARK_SIGN: Final = "@"
+"""Begins the last name of a label that has a mark. No jurisdiction does, so older sites allow fewer sites or none."""
+NAMES_MAX: Final = 64
+"""As in ``Jurisdictions``."""
 AMOUNT_MAX: Final = 1e12
 LABELS_MAX: Final = 32
 """Labels for which one model's demand is kept apart; callers may invent any number. The longest unused goes."""
 
 Amount = Annotated[float, Range(0.0, AMOUNT_MAX)]
 Reason = Annotated[str, AtMost(REASON_CHARS_MAX)]
+
+
+def with_mark(label: tuple[str, ...], mark: str) -> tuple[str, ...]:
+    """Return the label under which requests for an adapter count for its base; ``mark`` stands for its own limits."""
+    return (*label[: NAMES_MAX - 1], mark)
+
+
+def split_mark(label: tuple[str, ...]) -> tuple[tuple[str, ...], str]:
+    """Return a label's jurisdictions, and its mark or nothing."""
+    return (label[:-1], label[-1]) if label and label[-1].startswith(MARK_SIGN) else (label, "")
 
 
 # --- between gateway and control process ---------------------------------------------------------

@@ -7,16 +7,10 @@ defining a message takes time, and a worker should start quickly.
 from typing import Annotated, Literal, final
 
 from agent.foundation.frozen_struct import Struct
-from agent.wire.limits import GOLDEN_CHARS_MAX, UPSTREAM_SERVERS_MAX
+from agent.wire.limits import ADAPTERS_MAX, GOLDEN_CHARS_MAX, UPSTREAM_SERVERS_MAX
 from agent.wire.membership_records import Counter, Device, Identifier, Name
 from agent.wire.messagepack_codec import AtMost, Length, Tagged
-from agent.wire.worker_settings import (
-    CodeSettings,
-    LanguageSettings,
-    LlamaServerSettings,
-    OnnxSettings,
-    UpstreamSettings,
-)
+from agent.wire.worker_settings import CodeSettings, EngineSettings, LanguageSettings, OnnxSettings, UpstreamSettings
 
 Text = Annotated[str, AtMost(1000)]
 ModelKey = Annotated[bytes, Length(8)]
@@ -94,6 +88,8 @@ class LoadModel(Struct):
     """See ``catalog_documents.ModelVersion``."""
     hides_accuracy: bool = False
     """The hold-out has a privacy floor, so a refusal does not name the accuracy."""
+    is_adapter: bool = False
+    """It is an adapter of the worker's model, and is answered with ``AdapterLoaded`` or ``ModelRefused``."""
 
 
 class UnloadModel(Struct):
@@ -104,6 +100,13 @@ class UnloadModel(Struct):
 
 class ReturnGpuMemory(Struct):
     """Free the GPU's memory that runs have left, also that of busy models."""
+
+
+class ReleaseRequests(Struct):
+    """While the engine starts again, fail the requests for these models instead of holding them."""
+
+    keys: Annotated[tuple[ModelKey, ...], AtMost(1 + ADAPTERS_MAX)]
+    reason: Text
 
 
 # --- model worker -> control ---------------------------------------------------------------------
@@ -163,6 +166,34 @@ class ModelUnreadable(Struct):
     key: ModelKey
 
 
+class EngineStarts(Struct):
+    """The worker's engine is loading the model; ``ModelLoaded`` or ``ModelRefused`` follows."""
+
+    progress: Text
+    is_after_end: bool = False
+    """The engine has just ended. The worker holds its requests until it is back, or until ``ReleaseRequests``."""
+
+
+class EngineCapacity(Struct):
+    """How many requests the worker's engine can run now; at most ``ModelLoaded.requests``."""
+
+    requests: Counter
+
+
+class AdapterLoaded(Struct):
+    """The engine has loaded an adapter for the first time."""
+
+    key: ModelKey
+
+
+class AdapterInMemory(Struct):
+    """An adapter has left the engine's memory, or has come back."""
+
+    key: ModelKey
+    load_us: Counter
+    """How long its next request waits for it; 0: it is in memory."""
+
+
 TO_WORKER = Tagged(
     {
         1: AttachGateway,
@@ -173,8 +204,21 @@ TO_WORKER = Tagged(
         6: CodeSettings,
         7: LanguageSettings,
         8: UpstreamSettings,
-        9: LlamaServerSettings,
+        9: EngineSettings,
         10: ReturnGpuMemory,
+        11: ReleaseRequests,
     }
 )
-FROM_WORKER = Tagged({1: WorkerReady, 2: ModelLoaded, 3: ModelRefused, 4: Pong, 5: ModelUnreadable})
+FROM_WORKER = Tagged(
+    {
+        1: WorkerReady,
+        2: ModelLoaded,
+        3: ModelRefused,
+        4: Pong,
+        5: ModelUnreadable,
+        6: EngineStarts,
+        7: EngineCapacity,
+        8: AdapterLoaded,
+        9: AdapterInMemory,
+    }
+)

@@ -6,12 +6,15 @@ says what happens if it is sent again.
 """
 
 from agent.foundation.frozen_struct import Struct
+from agent.wire.engines import LLAMA_SERVER
 from agent.wire.live_settings import live
 
 LINK_REQUESTS = 64
 """Slots of each connection between the gateway and the worker of an upstream model."""
 UPSTREAM_REQUESTS_MAX = 4096
 """Requests of one upstream model at once: as many as the gateway has connections on a port."""
+LLAMA_REQUESTS_MAX = 64
+"""Of llama-server at once. Each has a connection to the gateway, which takes six open files there."""
 REQUESTS_MAX = 8
 """Requests that a language model answers at once, if their texts are short enough for the memory.
 
@@ -137,16 +140,16 @@ class UpstreamSettings(Struct):
     timeouts: ServerTimeouts = live(default=DEFAULT_TIMEOUTS)
 
 
-class LlamaServerSettings(Struct):
-    """For the worker of a GGUF model."""
+class EngineSettings(Struct):
+    """For the worker of a model that an engine serves."""
 
     program: str = ""
-    """Path of ``llama-server``; empty: this site has none."""
+    """Path of the engine; empty: this site has none."""
     cache_bytes: int = 0
-    """Memory for all texts."""
+    """Memory for all texts, if the engine does not size that by its GPUs."""
     threads: int = 1
     requests: int = 1
-    """Answered at once."""
+    """The most that it gets at once."""
     options: tuple[str, ...] = ()
     """The operator's arguments for the program."""
     memory_bytes: int = 0
@@ -155,6 +158,22 @@ class LlamaServerSettings(Struct):
     is_shared: bool = False
     """Whether the site knows several applications, which spares the server a restart when the second one comes."""
     timeouts: ServerTimeouts = DEFAULT_TIMEOUTS
+    engine: str = LLAMA_SERVER.name
+    gpus: tuple[str, ...] = ()
+    """For a Hugging Face folder: the GPUs of this copy, or in a ``WorkerPlan`` all that the engine may use."""
+    gpu_share: float = 0.0
+    """The share of each one's memory that this copy takes."""
+    adapters: int = 0
+    """How many adapters an engine keeps loaded that loads them on demand."""
+    adapters_in_batch: int = 8
+    """Each takes memory of the GPU for the highest rank. The other loaded ones wait in main memory."""
+    adapter_rank_max: int = 64
+    cache_folder: str = ""
+    """Keeps the kernels that the engine compiles for this model."""
+    work_folder: str = ""
+    """For the unpacked files of the model and its adapters; empty: the temporary folder."""
+    variables: tuple[str, ...] = ()
+    """The operator's environment variables for the program, as ``NAME=VALUE``."""
 
 
-WorkerSettings = OnnxSettings | CodeSettings | LanguageSettings | UpstreamSettings | LlamaServerSettings
+WorkerSettings = OnnxSettings | CodeSettings | LanguageSettings | UpstreamSettings | EngineSettings

@@ -67,6 +67,7 @@ rows = pd.DataFrame({"size": [1.0, 2.0, 3.0]})
 model = make_pipeline(FunctionTransformer(features), Ridge()).fit(rows, [1, 5, 2])
 Client(sys.argv[1], quiet=True).push(model, "library", rows=rows, no_check=True, no_wait=True)
 """
+BASE = "base"
 UNKNOWN_LETTER = "\N{SNOWMAN}"
 
 
@@ -156,6 +157,13 @@ def publish_gguf(site: Daemon, folder: Path) -> str:
     return push(site, generator(folder / "gemma.gguf"), "gguf")
 
 
+def publish_adapter(site: Daemon, folder: Path) -> str:
+    from tests.unit.features.model_servers.peft_folders import save_adapter  # noqa: PLC0415 - seconds
+
+    site.cli("model", "push", str(generator(folder / "llama.gguf", "llama")), "--name", BASE, "--as-is")
+    return push(site, save_adapter(folder / "adapter"), "adapter", "--base", BASE, "--ignore-base-name")
+
+
 def save_bert(folder: Path) -> Path:
     """Its tokenizer lacks one letter, and also the token for unknown ones."""
     import transformers  # noqa: PLC0415 - seconds
@@ -217,6 +225,7 @@ CASES = {
     "language": Case(publish_language, chat("Hello"), chat("~"), LONG_CHAT),
     "upstream": Case(publish_upstream, chat("Hello"), chat("fail"), chat("break", stream=True)),
     "gguf": Case(publish_gguf, chat("Hello"), WRITES_NO_UTF8, LONG_CHAT),
+    "adapter": Case(publish_adapter, chat("Hello"), WRITES_NO_UTF8, LONG_CHAT),
     "pipeline": Case(publish_pipeline, {"inputs": ["the truck"] * 32}, {"inputs": UNKNOWN_LETTER}, None),
     "transformers": Case(publish_transformers, {"inputs": "the truck"}, {"inputs": UNKNOWN_LETTER}, None),
     "load": Case(publish_load, {"size": 2.5}, {"size": 1000}, None),

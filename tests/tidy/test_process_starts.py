@@ -20,8 +20,9 @@ SUPERVISED = {
     "drivers/processes/child_process.py": 1,  # the gateway and the workers of models
     "drivers/processes/early_start.py": 1,  # their first processes
     "drivers/training/worker_process.py": 1,
+    "features/model_servers/workers/engines/python_sandbox.py": 1,  # the engine
     "features/streams/workers/sources/children.py": 1,  # connectors and decoders
-    "features/model_servers/workers/llama_server_process.py": 1,
+    "features/model_servers/workers/engines/engine_process.py": 1,
 }
 """The number of places in each file that start a process which keeps running."""
 

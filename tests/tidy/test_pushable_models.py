@@ -5,6 +5,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PUBLISHING = "process/models/test_publishing_process.py"
+ENGINES = "process/language/test_engines_process.py"
 PIPELINES = "unit/features/pipelines/workers"
 TESTS = {
     "a single `.onnx` file": f"{PUBLISHING}::test_a_classifier_with_dictionaries_answers_with_tensors",
@@ -23,6 +24,10 @@ TESTS = {
     "a language model from Hugging Face": (
         f"{PUBLISHING}::test_a_language_model_is_pushed_as_a_folder_and_answers_piece_by_piece_at_both_sites"
     ),
+    "a Hugging Face model of any": (
+        f"{ENGINES}::test_transformers_serve_answers_as_transformers_does_and_loses_no_request_when_it_is_killed"
+    ),
+    "a LoRA adapter": f"{ENGINES}::test_adapters_share_their_base_answer_as_peft_does_and_outlast_its_server",
     "a sentence-transformers model": f"{PUBLISHING}::test_embeddings_and_scores_are_the_same_at_both_sites",
     "a cross-encoder": f"{PUBLISHING}::test_embeddings_and_scores_are_the_same_at_both_sites",
     "a text classifier": f"{PIPELINES}/test_classification.py::test_a_text_is_classified_as_by_transformers",

@@ -62,6 +62,7 @@ OTHER_OVERWRITES = {
     "features/web_ui/daemon/page/deployment.py": 1,  # from here on: working files of another process
     "features/launcher/drivers/attempt_folder.py": 2,
     "features/launcher/drivers/guard.py": 1,
+    "features/model_servers/drivers/model_archive.py": 1,
     "features/launcher/drivers/rank.py": 2,
     "drivers/processes/files_passed_to_workers.py": 1,
     "drivers/training/row_files.py": 1,

@@ -52,6 +52,8 @@ MACHINES = {
     "drivers/processes/oom_kills.py": {"kills"},
     "drivers/processes/hang_detection.py": {"Progress._is_traced", "stat_fields"},
     "drivers/training/code_resource_monitor.py": {"_fields", "_queued_bytes"},
+    "features/model_servers/drivers/python_installation.py": {"_find_interpreter", "_read_homes"},
+    "workers/sandbox/gpu_files.py": {"_list_gpus"},
     "workers/sandbox/host_network.py": {"interface", "close_unconnected_sockets"},
     "workers/sandbox/job_network_namespace.py": {"enter_network", "make_network"},
     "workers/sandbox/mount_namespace.py": {"_open_folders"},
@@ -73,6 +75,7 @@ MACHINES = {
     "features/applications/daemon/usage_stores.py": {"Usage.open_copy"},
     "drivers/system/state_files.py": {"read_state_file"},
     "cli/doctor/gpu/check.py": {"_report"},
+    "cli/doctor/gpu/engines.py": {"serve_in_engine"},
     "cli/jobs/model_use.py": {"names_in"},
     "features/streams/workers/sources/file_probe.py": {"probe_video"},
     "features/learning/workers/collector.py": {"Collector.input_of"},
@@ -144,10 +147,14 @@ MACHINES = {
     },  # Python decodes its source itself
     "workers/sandbox/device_opening.py": {"OpenDevices.start"},
     "workers/sandbox/native_threads.py": {"_is_asleep"},
-    "features/model_servers/workers/llama_server_dry_run.py": {"rehearse"},
+    "features/model_servers/workers/engines/llama_server/adapter_conversion.py": {"_read_config"},
+    "features/model_servers/workers/engines/llama_server/dry_run.py": {"rehearse"},
+    "features/model_servers/workers/engines/gpu_engine.py": {"_find_changed_encoder"},
+    "features/model_servers/workers/engines/sglang.py": {"Sglang.check_adapter", "Sglang.list_variables"},
     "workers/onnx/models.py": {"MemoryReader.__init__"},  # of its own process
     "features/language/cli/encoder_settings.py": {"_step"},
-    "cli/models/folder_files.py": {"read_json", "tensor_names"},
+    "cli/models/folder_files.py": {"read_json", "read_tensors"},
+    "drivers/model_files/nonfinite_weights.py": {"find_nonfinite_tensor"},
     "drivers/model_files/safetensors_files.py": {"read_header", "weight_files"},
     "features/language/cli/tokenizer_files.py": {"_templates"},
     "features/language/workers/convert/tokenizer_export.py": {"export"},
@@ -175,6 +182,8 @@ MACHINES = {
     "cli/models/code_bundling.py": {"is_code", "open_blobs", "read_fitted"},
     "cli/bundles/source_files.py": {"_read"},  # Python decodes its source itself
     "features/tables/cli/mlflow_folder.py": {"is_mlflow_folder"},
+    "features/model_servers/drivers/model_archive.py": {"unpack_archive"},
+    "features/model_servers/workers/adapter_publisher.py": {"AdapterPublisher.check_file", "AdapterPublisher.write"},
     "features/model_servers/cli/gguf_files.py": {"_open", "is_gguf"},
     "cli/models/infer.py": {"_read"},  # for a model: a file of any kind
     "client/values.py": {"_file"},  # likewise

@@ -6,11 +6,13 @@ from dataclasses import asdict
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.model_queries import describe_engine
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, rounded, size, span
 from agent.daemon.api.site_listing import STATUSES, SiteFilter
 from agent.drivers.system.clock import wall_s
 from agent.wire.answers.members import MemberRow, Members, Peers
 from agent.wire.answers.models import ListedVersion, ModelAtSite, ModelList
+from agent.wire.model_kinds import FOLDER_KINDS
 
 NAMES_MAX = 3
 
@@ -148,8 +150,10 @@ def models(args: argparse.Namespace) -> int:
     if args.json:
         print_json(answer)
         return 0
+    # GGUF models alone keep the columns that they had in 0.5.
+    has_engines = any(row.base or row.engine in FOLDER_KINDS for row in answer.models)
     print_table(
-        ("model", "version", "default", "size", "residency", "digest", "sites"),
+        ("model", "version", "default", "size", "residency", "digest", *["engine"] * has_engines, "sites"),
         [
             (
                 row.name,
@@ -158,6 +162,7 @@ def models(args: argparse.Namespace) -> int:
                 size(row.bytes),
                 row.residency or "anywhere",
                 row.digest[:12],
+                *[row.engine or describe_engine(row)] * has_engines,
                 _places(row.sites) or _why_nowhere(row),
             )
             for row in answer.models

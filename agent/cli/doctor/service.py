@@ -39,6 +39,10 @@ DOCTOR_TIMEOUT_S = 120.0
 RESTARTS_MANY = 3
 FLOORS_SHOWN = 8
 JOURNAL_LINES = "3"
+_HIDING_SETTINGS = {
+    **dict.fromkeys(("/home", "/root", "/run/user"), "ProtectHome"),
+    **dict.fromkeys(("/tmp", "/var/tmp"), "PrivateTmp"),  # noqa: S108 - only compared
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,6 +209,15 @@ def allowed_namespaces() -> set[str] | None:
         return None
     shown = _output("systemctl", "show", UNIT, "--value", "--property=RestrictNamespaces").split()
     return None if shown == ["no"] else set(shown) - {"yes"}
+
+
+def is_hidden_from_unit(path: Path) -> bool:
+    """Whether the agent's unit has other, empty folders where this path is."""
+    return _unit() is not None and any(
+        path.is_relative_to(folder)
+        and _output("systemctl", "show", UNIT, "--value", f"--property={setting}").strip() in ("yes", "tmpfs")
+        for folder, setting in _HIDING_SETTINGS.items()
+    )
 
 
 def lacks_launcher_drop_in(folder: Path) -> bool:

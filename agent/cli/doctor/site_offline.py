@@ -12,6 +12,7 @@ from pathlib import Path
 
 from agent.cli.doctor.addresses import address_finding, ports_finding, proxy_finding, seeds_finding
 from agent.cli.doctor.datasets import dataset_finding
+from agent.cli.doctor.engine_check import EngineCheck
 from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.doctor.state_files import find_damage
 from agent.cli.doctor.training_sandbox import compilers_finding, processes_finding
@@ -73,6 +74,8 @@ def site_findings(settings: SiteSettings, *, is_running: bool, config: Path | No
         yield guarded("compilers", partial(compilers_finding, settings.training))
     if settings.tracing.collector is not None:
         yield guarded("tracing", partial(_tracing, settings))
+    for name in settings.engines:
+        yield guarded(f"engine {name}", partial(load_part(EngineCheck)().check, name, settings))
     for name, part in settings.upstreams.items():
         yield guarded(f"upstream {name}", partial(load_part(UpstreamCheck)().check, name, part))
 

@@ -49,7 +49,8 @@ def prepared_base(
     if recipe and not (is_download or path.is_dir()):
         raise UsageError(f"there is no directory {path}", mend="`base` is a model's directory, or hf:OWNER/NAME")
     if spec.publish_as and not (spec.base and (is_download or path.is_dir())):
-        raise UsageError("publish_as is for jobs whose base is a directory", mend="leave it out")
+        key = "publish_base" if spec.publish_base else "publish_as"
+        raise UsageError(f"{key} is for jobs whose base is a directory", mend="leave it out")
     if not spec.base or code is None:
         yield code, None
         return

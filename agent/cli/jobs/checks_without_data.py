@@ -28,7 +28,7 @@ from agent.logic.federation.planning.round_estimate import VALUE_BYTES
 from agent.logic.serving.named.model_names import ModelNames
 from agent.logic.training.code_report_filter import NO_EXAMPLE_HERE
 from agent.logic.training.onnx_size import warn_of_onnx_size
-from agent.logic.training.trainer_messages import AttemptFailed, LoadReply
+from agent.logic.training.trainer_messages import AdapterOutline, AttemptFailed, LoadReply
 from agent.wire.data_report import COLUMNS_MAX, NAME_CHARS_MAX
 
 LOGS = "; see `atoll job logs`"
@@ -50,6 +50,7 @@ class BuiltModel:
     """How they were found, or why they were not."""
     buffer_values: int = 0
     """Those of them that are in buffers."""
+    adapter: AdapterOutline | None = None
 
 
 def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, has_kind: bool = False) -> BuiltModel:
@@ -75,9 +76,12 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
                     raise UsageError(why) from None
             else:
                 return BuiltModel(
-                    spec.publish_as or built.kind, built.size.shared_values, buffer_values=built.size.buffer_values
+                    spec.publish_as or built.kind,
+                    built.size.shared_values,
+                    buffer_values=built.size.buffer_values,
+                    adapter=built.adapter,
                 )
-    if code.has_base_folder and spec.publish and not has_kind and not code.has_predict:
+    if code.has_base_folder and spec.publish and not (has_kind or spec.publish_base or code.has_predict):
         remedy = install_advice("train") if lacking(_BUILDERS, version_of) else "correct that"
         remedy = remedy if IS_LINUX else "submit it from a machine with Linux"
         raise UsageError(

@@ -56,7 +56,7 @@ def _check(spec: JobSpec, bundle: CodeBundle) -> None:
         )
     if bundle.has_predict and spec.publish_as:
         raise UsageError(
-            "publish_as does not go with predict",
+            f"{'publish_base' if spec.publish_base else 'publish_as'} does not go with predict",
             why="such a model only tokenizes, and runs no code of the job",
             mend="leave out one of them",
         )

@@ -16,8 +16,9 @@ from typing import Any
 
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
 from agent.cli.datasets.push import read_sharding_options
+from agent.cli.jobs.adapter_base import AdapterBaseChecks
 from agent.cli.jobs.base_model_checks import prepared_base
-from agent.cli.jobs.checks_without_data import LOGS
+from agent.cli.jobs.checks_without_data import LOGS, check_without_data
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes, with_recipe_name
 from agent.cli.jobs.dry_run_dataset import DryRunDataset
@@ -35,6 +36,7 @@ from agent.cli.jobs.submit import FILE_BYTES_MAX
 from agent.cli.jobs.train_signature import takes_run
 from agent.cli.jobs.training_formatting import ended_before_epochs
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.extras import require
@@ -56,14 +58,18 @@ from agent.logic.federation.state.metric_averaging import measured
 from agent.logic.training.code_report_filter import MAYBE_FITTED_TO_BATCH
 from agent.logic.training.shard_selection import shared_data_of, validation_positions
 from agent.logic.training.trainer_messages import LocalData
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import Job, ModelVersion
 from agent.wire.training_work import NO_WORK, WorkTotals
 
 PRINTED_CHARS_MAX = 20_000
 """If the code has printed more, only the end is shown."""
 COLUMN = 10
 HOLDOUT = 0.1
-SERVED = {"language": "merged language model with 8 bits", "pipeline": "merged text classifier"}
+SERVED = {
+    "language": "merged language model with 8 bits",
+    "pipeline": "merged text classifier",
+    "adapter": "LoRA adapter",
+}
 ACROSS_ROWS = (
     "computes across rows: what it makes of a row depends on other rows, as with a fitted scaler, a mean for empty"
     " cells, or codes for the values that occur. That differs at each site and on the held-out rows, "
@@ -114,6 +120,7 @@ def try_job(args: argparse.Namespace) -> int:
         raise UsageError(f"there is no {args.data}", mend="name a file or directory with sample data")
     code = make_bundle(spec, file) if spec.code else None
     require("train", "a job cannot be tried here", ("torch", "safetensors"))
+    served_base = _find_served_base(args, spec, file) if spec.publish_base else None
     notation = int(parse_notation(args.decimal or "", args.dates or ""))
     holdout = HOLDOUT if args.holdout is None else args.holdout
     sample = LocalData(str(args.data.resolve()), args.query, holdout, notation=notation)
@@ -130,6 +137,8 @@ def try_job(args: argparse.Namespace) -> int:
         if shared is not None and packed is not None and (recipe := find_code_recipe(spec)):
             columns = {column.name: column.kind for column in shared.contents.columns}
             recipe.check_dataset(spec, packed, columns, shared.contents.sequence)
+        if served_base is not None and packed is not None and base is not None:
+            load_part(AdapterBaseChecks)().check_fit(served_base, check_without_data(spec, packed, base.path).adapter)
         if start is not None:
             match_start(start, packed, base, lambda: admin_client(args))
         bundle = packed and replace(packed, wheels=wheels.lock)
@@ -162,6 +171,17 @@ def _shared_dataset(spec: JobSpec, args: argparse.Namespace) -> Iterator[DryRunD
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
         typed = (*spec.types, *spec.classes)
         yield DryRunDataset(args.data, replace(options, holdout=args.holdout), Path(scratch), typed)
+
+
+def _find_served_base(args: argparse.Namespace, spec: JobSpec, file: Path) -> ModelVersion | None:
+    """Return the job's ``publish_base``; None if no site answers, because a trial needs none."""
+    try:
+        client = admin_client(args)
+        list_versions(client, spec.publish_base.partition(":")[0])
+    except AtollError as error:
+        print(f"atoll: the adapter is not compared with {spec.publish_base}: {error.what}", file=sys.stderr)
+        return None
+    return load_part(AdapterBaseChecks)().find_base(client, spec, file)
 
 
 def _replaced(args: argparse.Namespace, spec: JobSpec, raw: dict[str, Any], *, has_predict: bool) -> ReplacedVersion:

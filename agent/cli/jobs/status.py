@@ -351,7 +351,8 @@ def _describe_publication(answer: JobSummary) -> list[str]:
     elif answer.published:
         best = answer.best if answer.patience else None
         which = f" (round {best.round})" if best else ""
-        lines.append(f"published as {clean(answer.published)}{which}")
+        adapted = f", an adapter for {clean(answer.publish_base)}" if answer.publish_base else ""
+        lines.append(f"published as {clean(answer.published)}{which}{adapted}")
         final = answer.final or EvaluatedRound.merge()  # its defaults say that nothing was checked
         if "checks" not in answer and not final.checked_by:  # an older agent
             lines.append("NOT CHECKED: the published file was evaluated at no site")

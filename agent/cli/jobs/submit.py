@@ -12,6 +12,7 @@ from typing import Any
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
 from agent.cli.bundles.wheel_targets import sites
 from agent.cli.datasets.queries import read_dataset
+from agent.cli.jobs.adapter_base import AdapterBaseChecks
 from agent.cli.jobs.base_model_checks import BaseFile, prepared_base
 from agent.cli.jobs.checks_without_data import (
     BuiltModel,
@@ -50,11 +51,11 @@ from agent.logic.federation.job_spec_code_recipes import with_recipe_code
 from agent.logic.federation.planning.exchange_choice import CHOSEN_KEYS
 from agent.logic.federation.state.job_register_transitions import blob_digest
 from agent.logic.identity.certificates import key_id
-from agent.logic.identity.publisher_scope import check_result_place
+from agent.logic.identity.publisher_scope import check_base, check_result_place
 from agent.logic.identity.submitters import own_job_id
 from agent.wire.answers.datasets import DatasetDetails
 from agent.wire.answers.jobs import JobDraft, JobList
-from agent.wire.catalog_documents import Deployment, Job
+from agent.wire.catalog_documents import Deployment, Job, ModelVersion
 
 FILE_BYTES_MAX = 1 << 20
 OLDER_AGENT = "this site still runs an older Atoll, so the classes may not get their weights; restart it first"
@@ -252,6 +253,7 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack, *, is_dry_run: bo
     if dataset is not None and (residency := dataset.residency) and not spec.residency:
         raw, spec = {**raw, "residency": residency}, replace(spec, residency=tuple(residency))
     raw, is_publishers = (raw, False) if is_dry_run else _check_signer(raw, spec, caller)
+    raw, served_base = _bind_adapter(raw, spec, file, client)
     lacks_statistics = is_dry_run and bool(spec.statistics)
     if code is not None and spec.statistics and not lacks_statistics:
         code = load_part(PrivacySteps)().add_statistics_of_sites(code, spec, file, caller)
@@ -261,6 +263,8 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack, *, is_dry_run: bo
     built = BuiltModel(origin="the code needs the sites' statistics" if lacks_statistics else "")
     if code and (base or spec.publish or is_dry_run) and not lacks_statistics:
         built = check_without_data(spec, code, base_path, has_kind="publish_as" in raw)
+    if served_base is not None:
+        load_part(AdapterBaseChecks)().check_fit(served_base, built.adapter)
     if built.kind:
         raw = {**raw, "publish_as": built.kind}
     replaced = replaced_version(client, spec, raw, has_predict=code is not None and code.has_predict)
@@ -292,8 +296,18 @@ def _check_signer(raw: Json, spec: JobSpec, caller: Caller) -> tuple[Json, bool]
     if publisher is not None and spec.publish:
         deploy_sites = spec.deploy_sites or publisher.sites
         check_result_place(publisher, Deployment(spec.publish, "", deploy_sites))
+        if spec.publish_base:
+            check_base(publisher, spec.publish_base)
         raw = {**raw, "deploy_sites": list(deploy_sites)}
     return raw, publisher is not None
+
+
+def _bind_adapter(raw: Json, spec: JobSpec, file: Path, client: AdminClient) -> tuple[Json, ModelVersion | None]:
+    """Return the keys with the version of ``publish_base``, and that version; None if the job has no such key."""
+    if not spec.publish_base:
+        return raw, None
+    base = load_part(AdapterBaseChecks)().find_base(client, spec, file)
+    return {**raw, "publish_base": f"{base.name}:{base.version}"}, base
 
 
 def _check_shared_columns(spec: JobSpec, code: CodeBundle | None, dataset: DatasetDetails | None) -> None:

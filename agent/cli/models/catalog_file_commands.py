@@ -135,6 +135,7 @@ def _apply(options: ApplyOptions, name: str, wanted: dict[Key, Body], caller: Ca
         _check_versions(wanted, present | trained)
         _check_contents(client, wanted)
         wanted = _completed(client, wanted, present)
+        _check_adapters(wanted, present | trained)
         pruning = plan_pruning(client, options, name, wanted, present)
         if not name:
             pruning.records = list_changeable_records(caller, pruning)
@@ -513,6 +514,36 @@ def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
                 )
 
 
+def _check_adapters(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
+    """Refuse an adapter without a base, and what its deployment cannot choose, because it follows that base."""
+    known = present | wanted
+    for key, body in wanted.items():
+        if body == present.get(key):
+            continue
+        if isinstance(body, ModelVersion) and not body.is_retired and body.kind.is_adapter != bool(body.base):
+            what = "is an adapter, and has no base" if body.kind.is_adapter else "has a base, and is no adapter"
+            raise UsageError(f"model {key.name} {what}", mend="push it, and copy its table from atoll get")
+        if isinstance(body, Deployment) and body.is_active:
+            version = known.get(Key("model", f"{body.model}:{body.version}"))
+            if isinstance(version, ModelVersion) and version.base:
+                _check_adapter_deployment(body, version, known.get(Key("model", version.base)))
+
+
+def _check_adapter_deployment(deployment: Deployment, adapter: ModelVersion, base: Body | None) -> None:
+    if deployment.replicas or deployment.asks_for_hardware:
+        raise UsageError(
+            f"deployment {adapter.name} asks for replicas or hardware",
+            why="it is an adapter, which follows its base",
+            mend=f"choose them for {adapter.base_name}",
+        )
+    if not isinstance(base, ModelVersion) or base.is_retired:
+        state = "not in the catalog" if base is None else "retired"
+        raise UsageError(
+            f"{adapter.name}:{adapter.version} is an adapter of {adapter.base}, which is {state}",
+            mend="push that version, or push the adapter again for another one",
+        )
+
+
 def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
     """Refuse new bytes for a published version. The agent would refuse them too, but with all other documents."""
     models = [body for body in wanted.values() if isinstance(body, ModelVersion)]
@@ -558,6 +589,10 @@ def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: d
                     pushed_with=former.pushed_with,
                     expected_tensors=former.expected_tensors,
                     tensors_confirmed_ms=former.tensors_confirmed_ms,
+                    base=body.base or former.base,  # `atoll get` of 0.5 leaves out this and the next
+                    gpu_needs=body.gpu_needs or former.gpu_needs,
+                    outline=former.outline,
+                    engine_options=former.engine_options,
                 )
             else:
                 now_ms = now_ms or NextStamp.read(client.get("/1/stamp")).wall_ms
@@ -602,6 +637,9 @@ def _warn_if_retired(client: AdminClient, body: Body) -> None:
         version = find_body(client, ModelVersion, "model", f"{body.model}:{body.version}")
         if version is not None and version.is_retired:
             note(f"atoll: WARNING: {body.model}:{body.version} was removed, and sites may have deleted its files")
+        base = find_body(client, ModelVersion, "model", version.base) if version and version.base else None
+        if base is not None and base.is_retired:
+            note(f"atoll: WARNING: its base {base.name}:{base.version} was removed, so sites refuse that version")
 
 
 def _warn_if_paused(body: Body) -> None:

@@ -5,6 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.cli.models.catalog_file_commands import apply_bodies, print_changes
+from agent.cli.models.engine_sites import choose_sites
 from agent.cli.models.placement_text import report_deployed
 from agent.cli.models.push_documents import present_deployment, wanted_deployment
 from agent.cli.models.push_options import PushOptions
@@ -16,6 +17,7 @@ from agent.cli.shared.site_queries import read_status
 from agent.foundation.errors import NotFound
 from agent.wire.answers.publishing import PresentDeployment
 from agent.wire.catalog_documents import Deployment
+from agent.wire.model_kinds import FOLDER_KINDS
 
 _PLACE_OPTIONS = (
     *("sites", "everywhere", "tiers", "regions", "jurisdictions", "gpu", "memory_min", "power_min"),
@@ -43,6 +45,8 @@ def deploy(args: argparse.Namespace) -> int:
         scope=check_can_publish(client, caller.signer, "deployment"),
         **{option: getattr(args, option) for option in _PLACE_OPTIONS},
     )
+    if former is None and version.kind.engine in FOLDER_KINDS:
+        options = choose_sites(client, replace(options, kind=version.kind, residency=version.residency))
     wanted = wanted_deployment(options, placed, read_status(client).name, version.kind, number)
     if args.replicas_max == 0 and wanted.replicas_max:
         fixed = Deployment(name, number, ())

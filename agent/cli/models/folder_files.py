@@ -3,7 +3,7 @@
 import json
 import os
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NamedTuple
 
 from agent.cli.shared.text_files import unreadable
 from agent.drivers.model_files.non_onnx_file_detection import wrong_file_type
@@ -12,6 +12,13 @@ from agent.foundation.errors import UsageError
 
 HEADER_BYTES_MAX = 100_000_000
 """Of a safetensors file, by its specification."""
+
+
+class StoredTensor(NamedTuple):
+    """An entry in the header of a safetensors file."""
+
+    dtype: str
+    shape: tuple[int, ...]
 
 
 def read_json(path: Path, kind: type = dict) -> Any:
@@ -59,15 +66,20 @@ def checked_weights(folder: Path) -> set[str]:
 
 
 def tensor_names(path: Path) -> list[str]:
-    """Return the names of the tensors in a safetensors file.
+    """Return the names of the tensors in a safetensors file; raises as ``read_tensors``."""
+    return [*read_tensors(path)]
+
+
+def read_tensors(path: Path) -> dict[str, StoredTensor]:
+    """Return what the header of a safetensors file says of each tensor.
 
     Raises:
         UsageError: it is no such file, or not the whole one.
     """
     try:
         with path.open("rb") as file:
-            if (names := _names(file)) is not None:
-                return names
+            if (tensors := _read_header(file)) is not None:
+                return tensors
             other = wrong_file_type(file)
     except OSError as error:
         raise unreadable(path, error) from None
@@ -77,7 +89,7 @@ def tensor_names(path: Path) -> list[str]:
     raise UsageError(f"the weights in {path} cannot be read", why=why, mend=mend)
 
 
-def _names(file: BinaryIO) -> list[str] | None:
+def _read_header(file: BinaryIO) -> dict[str, StoredTensor] | None:
     """Return the tensors that the header names; None unless the file holds them all."""
     length = int.from_bytes(file.read(8), "little")
     if length > HEADER_BYTES_MAX:
@@ -86,6 +98,7 @@ def _names(file: BinaryIO) -> list[str] | None:
         header = json.loads(file.read(length))
         ends = {name: tensor["data_offsets"][1] for name, tensor in header.items() if name != "__metadata__"}
         is_whole = 8 + length + max(ends.values(), default=0) <= file.seek(0, os.SEEK_END)
-    except (ValueError, LookupError, TypeError, AttributeError):
+        tensors = {name: StoredTensor(str(header[name]["dtype"]), (*map(int, header[name]["shape"]),)) for name in ends}
+    except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError):
         return None
-    return [*ends] if is_whole else None
+    return tensors if is_whole else None

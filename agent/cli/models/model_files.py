@@ -100,6 +100,11 @@ def opened_file(path: Path, stack: ExitStack) -> ModelFile:
     return _opened(_in_cache(path), stack)
 
 
+def is_foreign_link(path: Path) -> bool:
+    """Whether it is a link that ``opened_file`` does not follow."""
+    return _in_cache(path).is_symlink()
+
+
 def _in_cache(path: Path) -> Path:
     """Return where Hugging Face's cache holds the file that ``path`` links to; ``path`` itself outside the cache.
 

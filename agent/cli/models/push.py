@@ -20,7 +20,7 @@ from agent.cli.models.pandas_annotations import warn_if_served_plain_json, warn_
 from agent.cli.models.placement_text import describe_sites, report_other_sites
 from agent.cli.models.push_documents import PushPlan, check_no_place, draft_documents, read_golden
 from agent.cli.models.push_options import PushOptions
-from agent.cli.models.push_preparation import complete_options, fetch_model, prepare_model
+from agent.cli.models.push_preparation import complete_options, consult_site, fetch_model, prepare_model
 from agent.cli.models.push_upload import check_room, hash_files, upload_files, warn_of_older_sites
 from agent.cli.models.push_waiting import WaitResult, WaitTimeouts, read_site_ids, wait_until_served
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
@@ -43,6 +43,7 @@ from agent.logic.identity.publisher_scope import check_model, check_place, check
 from agent.wire.answers.catalog import SubmittedDocument
 from agent.wire.answers.publishing import DeploymentPlan, ModelTestLoadResult
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
+from agent.wire.engines import ENGINES
 from agent.wire.model_kinds import CODE, ONNX, UPSTREAM
 
 CHECK_TIMEOUT_S = 1800.0
@@ -180,7 +181,7 @@ def push_model(options: PushOptions, caller: Caller, signing: PushSigner | None 
 def _check_allowed(options: PushOptions, caller: Caller, signing: PushSigner) -> PushOptions:
     """Check that the site would take the documents, and that the caller accepts what they remove.
 
-    Returns the options with the ``scope`` of the key.
+    Returns the options with the ``scope`` of the key, and with what the formats have learnt from the site.
     """
     signer, client = signing.find_signer(), caller.client
     residency = options.residency or ()
@@ -195,10 +196,11 @@ def _check_allowed(options: PushOptions, caller: Caller, signing: PushSigner) ->
         check_model(scope.publisher, options.name)
     if scope.publisher is not None and options.upstream is not None:
         check_upstream(scope.publisher, options.upstream)
+    options = consult_site(client, options)
     if options.no_deploy:
         check_no_place(options)
         return options
-    drafts = draft_documents(client, options, ONNX if options.upstream is None else UPSTREAM)
+    drafts = draft_documents(client, options, options.kind or (ONNX if options.upstream is None else UPSTREAM))
     if scope.publisher is not None:
         check_place(scope.publisher, drafts[1])
     if confirm_losses(client, caller.confirmation, drafts).has_losses:
@@ -224,16 +226,7 @@ def _publish(
     client = caller.client
     check_room(client, options, model.files)
     digests = hash_files(model.files)
-    plan = PushPlan(
-        client,
-        options,
-        digests,
-        sum(file.bytes for file in model.files),
-        model.kind,
-        golden=golden,
-        default_golden=model.default_golden,
-        upstream=model.upstream,
-    )
+    plan = PushPlan(client, options, model, digests, golden=golden)
     if plan.version.is_retired:
         return _Published(plan, [], [], {}, ())
     plans = confirm_losses(client, caller.confirmation, plan.documents()).plans
@@ -272,11 +265,7 @@ def _follow(options: PushOptions, caller: Caller, model: PreparedModel, publishe
     _report_published(caller.reporter, plan, deployment, length)
     if not (options.sites or plan.former_version or options.scope.publisher):
         report_other_sites(client, caller.reporter, deployment)
-    expected = [*published.expected, *published.lacking, *published.too_old]
-    _warn_of_absent_sites(client, version, deployment, expected)
-    if (model.kind.packages or model.kind.runs_library) and published.lacking:
-        names = abridged([*map(clean, published.lacking)], NAMES_SHOWN_MAX)
-        note(f"atoll: sites of earlier releases only forward its requests: {names}")
+    _warn_of_missed_sites(client, published, deployment)
     warn_of_unmeasured(client, published.changed)
     if options.no_wait or not published.expected or is_rollout(deployment):
         return result
@@ -358,6 +347,8 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
 
 def _describe_undeployed(plan: PushPlan, length: int) -> str:
     named = f"{plan.version.name}:{plan.version.version}"
+    if plan.version.base:
+        named += f" for the base {plan.version.base}"
     if plan.version.is_retired:
         return f"{named} stays retired; a push without --no-deploy brings it back"
     if plan.is_repeated:
@@ -370,8 +361,10 @@ def _report_published(reporter: Reporter, plan: PushPlan, deployment: Deployment
     where = describe_sites(deployment)
     if version.kind.needs_upstream:
         where += f" with [upstreams.{version.upstream_name}]"
-    if version.kind.needs_llama_server:
-        where += ", where llama-server runs it as it is"
+    if version.kind.engine:
+        where += f", where {ENGINES[version.kind.engine].label} runs it as it is"
+    if version.base:
+        where += f", where its base {version.base} is served"
     named = f"{version.name}:{version.version}"
     if plan.is_repeated:
         reporter.step(f"{named} is published already, with the same bytes, for {where}")
@@ -386,6 +379,18 @@ def _report_published(reporter: Reporter, plan: PushPlan, deployment: Deployment
         reporter.step(f"it replaces version {plan.former_version}; {back} brings that one back")
     if is_rollout(deployment):
         reporter.step(f"it is rolled out in waves: atoll rollout status {version.name} shows the progress")
+
+
+def _warn_of_missed_sites(client: AdminClient, published: _Published, deployment: Deployment) -> None:
+    version = published.plan.version
+    if not version.base:
+        expected = [*published.expected, *published.lacking, *published.too_old]
+        _warn_of_absent_sites(client, version, deployment, expected)
+    elif not published.expected:
+        note(f"atoll: none of its sites serves its base {version.base} now; it is loaded wherever one does")
+    if (version.kind.packages or version.kind.runs_library or version.base) and published.lacking:
+        names = abridged([*map(clean, published.lacking)], NAMES_SHOWN_MAX)
+        note(f"atoll: sites of earlier releases only forward its requests: {names}")
 
 
 def _warn_of_absent_sites(

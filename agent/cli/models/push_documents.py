@@ -4,10 +4,12 @@ A new version is served where the one before it is, under the same residency lab
 same golden question. Options about the place replace the former place as a whole.
 """
 
+import base64
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from agent.cli.models.formats.model_format import PreparedModel
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.rollout import continue_rollouts
 from agent.cli.shared.catalog_document_submission import find_body, unpack_body
@@ -21,10 +23,10 @@ from agent.logic.catalog.immutable_versions import content_differs
 from agent.logic.identity.publisher_scope import place_beyond, within_place
 from agent.wire.answers.catalog import NextStamp
 from agent.wire.answers.models import ListedVersion
-from agent.wire.answers.publishing import PresentDeployment
+from agent.wire.answers.publishing import ChangePlans, DeploymentPlan, PresentDeployment
 from agent.wire.catalog_documents import IDLE_S_MIN, WAIT_S_MAX, Body, Deployment, ModelVersion
 from agent.wire.documents.file_tables import golden_question
-from agent.wire.documents.kinds import key_of
+from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.limits import GOLDEN_CHARS_MAX
 from agent.wire.model_kinds import ModelKind
 
@@ -38,26 +40,21 @@ class PushPlan:
         self,
         client: AdminClient,
         options: PushOptions,
+        model: PreparedModel,
         blobs: Sequence[Digest],
-        length: int,
-        kind: ModelKind,
         *,
         golden: str | None = None,
-        default_golden: str = "",
-        upstream: str = "",
     ) -> None:
         """Read from the agent how the model is published and placed now.
 
-        ``blobs`` and ``length``: digests of the model's files, the graph first, and their total size. ``upstream``: see
-        ``ModelVersion``. ``golden``: the text of ``options.golden``. ``default_golden``: see the attribute.
+        ``blobs``: the digests of the model's files. ``golden``: the text of ``options.golden``.
 
         Raises:
             Refused: the version is published with other bytes.
             UsageError: this kind takes no golden question.
         """
-        self._client, self._golden = client, golden
-        self._kind, self._upstream = kind, upstream
-        self.default_golden = default_golden
+        self._client, self._golden, self._model = client, golden, model
+        self.default_golden = model.default_golden
         """The golden question of a version that has no other; empty if its kind has none."""
         self.metadata = ""
         """What the version's trial has reported; empty without one."""
@@ -75,11 +72,13 @@ class PushPlan:
         if rows and not (self._placed.deployment or self._old_deployment):
             # A version that was never deployed passes its label on, too.
             self._placed.residency = max(rows, key=lambda row: row.published_ms).residency
-        self.version = self._version(options, number, blobs, length, known)
+        self.version = self._version(options, number, blobs, known)
         self.deployment: Deployment | None = None
         """None with ``--no-deploy``."""
         if not options.no_deploy:
-            self.deployment = self._in_waves(wanted_deployment(options, self._placed, self._here.name, kind, number))
+            self.deployment = self._in_waves(
+                wanted_deployment(options, self._placed, self._here.name, model.kind, number)
+            )
 
     @property
     def keeps_version(self) -> bool:
@@ -117,9 +116,9 @@ class PushPlan:
         return [self.version] if self.deployment is None else [self.version, self.deployment]
 
     def _version(
-        self, options: PushOptions, number: str, blobs: Sequence[Digest], length: int, known: ListedVersion | None
+        self, options: PushOptions, number: str, blobs: Sequence[Digest], known: ListedVersion | None
     ) -> ModelVersion:
-        former = self._old_version
+        former, model = self._old_version, self._model
         if former is None:
             source = options.file.name if options.source is None else options.source
             source = source[:SOURCE_CHARS_MAX] if known is None else known.source
@@ -128,7 +127,7 @@ class PushPlan:
                 options.name,
                 number,
                 blobs[0],
-                length,
+                sum(file.bytes for file in model.files),
                 "onnx",
                 tuple(self._placed.residency if known is None else known.residency),
                 source,
@@ -137,7 +136,14 @@ class PushPlan:
                 weights=b"".join(blobs[1:2]),
                 more_files=tuple(blobs[2:]),
                 pushed_with=options.pushed_with,
-            ).as_kind(self._kind, self._upstream)
+                outline=model.outline,
+            ).as_kind(model.kind, model.upstream)
+        # Also for a known version: a command of 0.5 drops these fields when it retires one.
+        if model.gpu_needs and not former.gpu_needs:
+            former = replace(
+                former, gpu_needs=model.gpu_needs, outline=model.outline, engine_options=model.engine_options
+            )
+        former = replace(former, base=model.base)
         if not former.kind.takes_golden:
             former = replace(former, golden="")  # no site knows what another server answers
         elif not former.golden:
@@ -178,6 +184,28 @@ def draft_documents(client: AdminClient, options: PushOptions, kind: ModelKind) 
     return ModelVersion(options.name, "0", Digest(bytes(ID_BYTES)), 0, "onnx", residency), deployment
 
 
+def plan_sites(client: AdminClient, options: PushOptions, kind: ModelKind) -> DeploymentPlan:
+    """Ask the site which sites the push is for, and which of them cannot serve this kind."""
+    version, deployment = draft_documents(client, options, kind)
+    bodies = [base64.b64encode(BODIES.pack(body)).decode() for body in (version.as_kind(kind), deployment)]
+    (plan,) = ChangePlans.read(client.post("/1/publishing/plan", {"bodies": bodies})).plans
+    return plan
+
+
+def find_former_version(client: AdminClient, options: PushOptions) -> ModelVersion | None:
+    """Return the version that is pushed again, else the one that the deployment names, else the newest."""
+    deployment = find_body(client, Deployment, "deployment", options.name)
+    newest = max(list_versions(client, options.name), key=lambda row: row.published_ms, default=None)
+    numbers = filter(None, (options.version, deployment and deployment.version, newest and newest.version))
+    known = (find_body(client, ModelVersion, "model", f"{options.name}:{number}") for number in numbers)
+    return next(filter(None, known), None)
+
+
+def names_place(options: PushOptions) -> bool:
+    """Whether an option says where the model is served."""
+    return bool(options.sites or options.replicas_max) or _is_selective(options)
+
+
 def check_no_place(options: PushOptions) -> None:
     """Raise ``UsageError`` if a push without a deployment has options for one."""
     has_demand = options.replicas_max or options.replicas_min is not None or options.idle is not None
@@ -200,9 +228,13 @@ def wanted_deployment(
 ) -> Deployment:
     """Where the version is to be served; ``here``: this site's name."""
     former = present_deployment(placed)
+    if former is not None and kind.is_adapter:  # the version before may have been a whole model
+        places = {name: getattr(former, name) for name in ("tiers", "regions", "jurisdictions", "rollout")}
+        former = Deployment(former.model, former.version, former.sites, **places)
     publisher = options.scope.publisher
     if publisher is None or not (publisher.sites or publisher.regions or publisher.tiers):
-        first_sites = () if kind.needs_upstream or options.replicas_max else (here,)
+        first_sites: tuple[str, ...] = () if kind.needs_upstream or kind.is_adapter or options.replicas_max else (here,)
+        first_sites = options.first_sites or first_sites
         return _with_demand(options, _select_sites(options, former, first_sites, version), former)
 
     if former is not None and place_beyond(publisher, former):

@@ -7,6 +7,7 @@ from typing import Any, Self, TypeVar, cast
 
 from agent.cli.shared.catalog_document_submission import SignerScope
 from agent.logic.identity.claims import Tier
+from agent.wire.model_kinds import ModelKind
 
 FormatOptions = TypeVar("FormatOptions")
 
@@ -68,6 +69,10 @@ class PushOptions:
     """A file that gets the version and its digest before they are published, in case the caller is killed."""
     scope: SignerScope = field(default_factory=SignerScope)
     """What the signer may do; the push finds that out."""
+    kind: ModelKind | None = None
+    """Set by a format if the options alone say what is published."""
+    first_sites: tuple[str, ...] = ()
+    """Set by a format if a new model without a place is for other sites than this one."""
     pushed_with: tuple[str, ...] = ()
     """See ``ModelVersion``; the push asks the formats for it."""
 

@@ -27,6 +27,13 @@ def complete_options(options: PushOptions, stack: ExitStack) -> PushOptions:
         options = model_format.unwrap(options, stack)
     for model_format in list_formats():
         options = model_format.check_before_download(options)
+    return options
+
+
+def consult_site(client: AdminClient, options: PushOptions) -> PushOptions:
+    """Return the options with what follows from the catalog and the sites, before any download."""
+    for model_format in list_formats():
+        options = model_format.consult_site(client, options)
     return replace(options, pushed_with=list_lasting_options(options))
 
 
@@ -41,6 +48,7 @@ def fetch_model(client: AdminClient, options: PushOptions, stack: ExitStack) -> 
         needs_folder=bool(chosen.task or chosen.defaults),
         precision=options.precision,
         converts_gguf=partial(gguf.would_convert, client, options),
+        choose=next(filter(None, (model_format.choose_download(options) for model_format in list_formats())), None),
     )
     found = stack.enter_context(downloaded(options.file.as_posix(), use, wants_projector=wants_projector))
     fetched = replace(options, file=found.path, source=found.source)

@@ -283,6 +283,10 @@ def _refusal(client: AdminClient, place: ModelAtSite, model: str) -> AtollError:
         mend = "until that site is upgraded, it forwards requests to the sites that serve the model"
     elif "serving.model_gpus" in reason:
         reason, _, mend = clean(reason).rpartition("; ")
+    elif "needs a GPU" in reason or "needs GPUs" in reason:
+        mend = f"choose sites whose GPUs suit it: atoll model deploy {model} --sites NAMES"
+    elif reason.startswith("its base "):
+        mend = "`atoll model status` shows the base; until that is served there, the site forwards requests"
     elif "cannot be fetched" in reason:
         mend = "once that is fixed, the site continues by itself; the other sites do not wait for it"
     return AtollError(f"{clean(place.name)} refuses {model}", why=clean(reason), mend=mend)

@@ -55,6 +55,7 @@ def find_version(client: AdminClient, name: str, number: str) -> ModelVersion:
                 tuple(row.residency),
                 row.source,
                 published_ms=row.published_ms,
+                base=row.base,
             ).as_kind(KINDS.get(row.kind, ONNX))
     raise NotFound(f"there is no model {name}:{number}", mend=suggest_model(client, name) or "see atoll model list")
 
@@ -85,6 +86,12 @@ def refuse_if_deployed(client: AdminClient, name: str, number: str) -> None:
             return  # sites that serve a job's version go back to an earlier one
     rows = list_versions(client, name)
     if any(row.deployed and row.version == number for row in rows):
+        if body is not None and body.is_active:
+            raise UsageError(
+                f"{name}:{number} is the default version of {name}",
+                why=f"it responds until version {body.version} is ready",
+                mend=f"wait for that; atoll model status {name} shows the progress",
+            )
         raise UsageError(
             f"{name}:{number} is the default version of {name}",
             why="it is the newest result of a training job",

@@ -7,7 +7,7 @@ from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, open_scaling_repor
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_text import describe_figures, explain_download, rank_slowest_first, summarize_downloads
-from agent.cli.shared.model_queries import suggest_model
+from agent.cli.shared.model_queries import describe_engine, suggest_model
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, print_unanswered
 from agent.foundation.errors import NotFound
 from agent.foundation.json_object import JsonObject
@@ -63,6 +63,8 @@ def status(args: argparse.Namespace) -> int:
     nothing = "No site has a replica now." if placement.models else "Nothing is served or downloaded."
     _print_site_rows(_with_pending(rows, pending), nothing)
     _print_silent_sites(found)
+    if name:
+        _print_engines(models)
     _print_files(files, is_detailed=bool(name))
     scaling.show(placement, is_detailed=bool(name))
     return 0
@@ -71,6 +73,8 @@ def status(args: argparse.Namespace) -> int:
 def _complete_reasons(client: AdminClient, models: list[ListedVersion]) -> None:
     """Ask the first sites that refuse a version why they do: gossip does not carry that."""
     refusals = [(model, place) for model in models for place in model.sites if place.state == "refused"]
+    # A site that only forwards does not have the version, and could not say why.
+    refusals = [(model, place) for model, place in refusals if not place.reason.endswith("forwards requests")]
     for model, place in refusals[:REASONS_ASKED_MAX]:
         place.reason = ask_reason(client, place, f"{model.name}:{model.version}") or place.reason
 
@@ -125,6 +129,12 @@ def _print_site_rows(rows: list[SiteRow], nothing: str) -> None:
         print(summarize_downloads(downloads))
     if len(rows) > ROWS_MAX:
         print(f"--json lists all {len(rows)} rows")
+
+
+def _print_engines(models: list[ListedVersion]) -> None:
+    for model in models:
+        if (model.deployed or model.sites) and (engine := describe_engine(model)):
+            print(clean(f"{model.name}:{model.version} {'is an' if model.base else 'runs in'} {engine}"))
 
 
 def _print_silent_sites(found: DownloadList) -> None:

@@ -1,5 +1,6 @@
 """Follows the sites' downloads while a command waits for them."""
 
+import re
 import time
 
 from agent.cli.shared.client import AdminClient
@@ -9,12 +10,15 @@ from agent.cli.shared.wait_limit import WaitLimit
 from agent.foundation.errors import AtollError
 from agent.wire.answers.downloads import DownloadList
 from agent.wire.answers.site_download import Download
+from agent.wire.gateway_control_messages import BEING_LOADED
 
 PAUSE_S = 3.0
 """Between two questions; a small model is ready before the first."""
 SITES_SHOWN_MAX = 8
 LOCAL_WORK = ("checking", "storing")
 """Values of ``waits_for`` with which a site is busy, although no bytes arrive."""
+_PERCENT = re.compile(r"([^\d]*)(\d{1,3}) ?%")
+"""In the reason of a load, after the name of its step: "vLLM is starting: loading the weights (40 %)"."""
 
 
 class DownloadWatch:
@@ -40,6 +44,9 @@ class DownloadWatch:
         for row in found.downloads:
             self._limit.note_count((row.site, row.name, row.version, "stored"), row.bytes)
             self._limit.note_count((row.site, row.name, row.version, "received"), row.received_bytes or 0)
+        for load in found.pending:
+            if step := _PERCENT.match(load.reason):
+                self._limit.note_count((load.site, load.name, load.version, step[1]), int(step[2]))
         if any(row.waits_for in LOCAL_WORK for row in found.downloads) or any(row.is_working for row in found.pending):
             self._limit.note_work()
         return True
@@ -61,8 +68,13 @@ class DownloadWatch:
         lines = [f"{clean(row.site)} has {describe_download(row)}" for row in shown]
         if len(rows) > SITES_SHOWN_MAX:
             lines.insert(0, f"{summarize_downloads(rows)}; the slowest:")
+        explained = [
+            row for row in self._found.pending if row.state == "loading" and row.reason not in ("", BEING_LOADED)
+        ]
+        lines += [clean(f"{row.site}: {row.reason}") for row in explained[:SITES_SHOWN_MAX]]
+        others = [row for row in self._found.pending if row not in explained[:SITES_SHOWN_MAX]]
         for state, words in (("loading", "loading at"), ("waiting", "waiting for their wave:")):
-            if names := [row.site for row in self._found.pending if row.state == state]:
+            if names := [row.site for row in others if row.state == state]:
                 lines.append(f"{words} {abridged(names, SITES_SHOWN_MAX)}")
         if lines and (unknown := len(self._found.silent) + self._found.not_asked):
             lines.append(f"no progress is known of {unknown} more site{'s' * (unknown > 1)}")

@@ -22,6 +22,11 @@ def list_rollouts(client: AdminClient, model: str) -> list[ModelRollout]:
     return RolloutList.read(client.get("/1/rollouts", model=model)).rollouts
 
 
+def describe_engine(version: ListedVersion) -> str:
+    """Return a version's engine with its options, or an adapter's base; empty if Atoll runs it itself."""
+    return f"adapter of {version.base}" if version.base else " ".join((version.engine, *version.engine_options))
+
+
 def suggest_model(client: AdminClient, name: str) -> str:
     """Return advice for an unknown model's name that a model has in another letter case; otherwise nothing."""
     return suggest_other_case(name, (version.name for version in list_all_versions(client)))

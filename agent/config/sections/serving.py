@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Annotated, Literal
 
 from agent.config.field_validators import (
+    IS_ASSIGNMENT,
     IS_MODEL_OR_STAR,
     IS_MODEL_WITH_GPUS,
     IS_SERVER_NAME,
@@ -22,8 +23,8 @@ from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.logic.serving.fair_queue import APPLICATIONS_MAX
 from agent.logic.serving.model_worker_assignment import WORKERS_MAX
-from agent.wire.limits import UPSTREAM_SERVERS_MAX
-from agent.wire.worker_settings import DEFAULT_TIMEOUTS, UPSTREAM_REQUESTS_MAX, ServerTimeouts
+from agent.wire.limits import ADAPTERS_MAX, UPSTREAM_SERVERS_MAX
+from agent.wire.worker_settings import DEFAULT_TIMEOUTS, LLAMA_REQUESTS_MAX, UPSTREAM_REQUESTS_MAX, ServerTimeouts
 
 RUN_THREADS_MAX = 64
 """Threads of one run of a model: its operators are too small to divide among more."""
@@ -35,8 +36,6 @@ PROMPT_RATE_MAX = 1_000_000
 """Tokens a second; more than any server reads."""
 UPSTREAMS_MAX = 32
 """More servers than run beside one site."""
-LLAMA_REQUESTS_MAX = 64
-"""Each has a connection to the gateway, which takes six open files there."""
 
 
 class ModelCodeSection(Struct):
@@ -112,8 +111,47 @@ class LlamaServerSection(Struct):
 
     def find_program(self) -> str:
         """Return the program's own path, without links; empty if it is not installed."""
-        found = self.program and shutil.which(self.program)
-        return str(Path(found).resolve()) if found else ""
+        return _find_program(self.program)
+
+
+class EngineSection(Struct):
+    """An installed engine that this site starts for models: `vllm`, `sglang` or `transformers`.
+
+    See docs/publish/engines.md.
+    """
+
+    program: Annotated[str, program_name] = setting(REQUIRED, FILE_ONLY, example="/opt/vllm/bin/vllm")
+    """The engine's command in its Python environment: a name on PATH, or an absolute path. Required."""
+
+    gpus: Annotated[tuple[str, ...], LengthLimit(64)] = setting((), DELEGATED)
+    """The GPUs that its models may use, as `atoll status` names them: `["0", "1"]`. Empty: all of the site."""
+
+    requests: Annotated[int, Between(1, UPSTREAM_REQUESTS_MAX)] = setting(256, DELEGATED)
+    """The most concurrent requests of a model. The engine gets fewer while it reports that requests wait."""
+
+    adapters: Annotated[int, Between(0, ADAPTERS_MAX)] = setting(32, DELEGATED)
+    """LoRA adapters that each model keeps loaded; others are loaded when a request needs them. 0: the site serves no
+    adapters with this engine, which saves memory of the GPU."""
+
+    adapter_rank_max: Annotated[int, Between(1, 512)] = setting(64, DELEGATED)
+    """Highest rank of an adapter. The engine reserves memory of the GPU for it."""
+
+    options: Annotated[tuple[str, ...], LengthLimit(64)] = setting((), FILE_ONLY, holds_secret=key_in_options)
+    """Further arguments for every model's engine: `["--enforce-eager"]`. They override the publisher's options."""
+
+    variables: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_ASSIGNMENT)] = setting((), FILE_ONLY)
+    """Environment variables of the engine: `["NCCL_P2P_DISABLE=1"]`."""
+
+    timeouts: TimeoutsSection = section(TimeoutsSection)
+
+    def find_program(self) -> str:
+        """Return the program's own path, without links; empty if it is not installed."""
+        return _find_program(self.program)
+
+
+def _find_program(program: str) -> str:
+    found = program and shutil.which(program)
+    return str(Path(found).resolve()) if found else ""
 
 
 class ServingSection(Struct):

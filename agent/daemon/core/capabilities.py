@@ -80,7 +80,8 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
             len(hardware.gpus),
             usable_memory_bytes(),
             upstreams=frozenset(settings.upstreams),
-            has_llama_server=bool(settings.serving.llama_server.find_program()),
+            engines=frozenset(settings.find_engines()),
+            engines_without_adapters=frozenset(name for name, part in settings.engines.items() if not part.adapters),
             missing_packages=tuple(
                 (name, package_advice(name) if name in ("av", *MODULES["vision"]) else site_advice("transformers"))
                 for name in MODEL_PACKAGES

@@ -46,6 +46,15 @@ def _check_within(site: Site, spec: JobSpec, makers: list[Job]) -> None:
     )
 
 
+def check_publish_base(site: Site, spec: JobSpec) -> None:
+    """Raise ``Refused`` unless the job's ``publish_base``, if any, is a version that this site knows."""
+    if spec.publish_base and site.catalog.get(Key("model", spec.publish_base)) is None:
+        raise Refused(
+            f"publish_base is {spec.publish_base!r}, which is no pushed version of a model",
+            mend="name one as NAME:VERSION, as atoll job submit does",
+        )
+
+
 def unserved_result(site: Site, job: Job) -> str:
     """Warn if the deployment of the model that a job publishes keeps the result from applications; else empty."""
     entry = site.catalog.get(Key("deployment", job.publish))

@@ -463,12 +463,17 @@ class AdminJobs:
             Refused: see ``agent.daemon.jobs.draft_checks``.
         """
         from agent.daemon.datasets.job_drafts import resolve_shared_data  # noqa: PLC0415
-        from agent.daemon.jobs.draft_checks import check_earlier_residency, check_recipe_is_understood  # noqa: PLC0415
+        from agent.daemon.jobs.draft_checks import (  # noqa: PLC0415
+            check_earlier_residency,
+            check_publish_base,
+            check_recipe_is_understood,
+        )
         from agent.daemon.jobs.tied_weights import digest_in_rounds  # noqa: PLC0415
 
         base = spec.base and await asyncio.to_thread(digest_in_rounds, self._blobs, spec.base)
         check_earlier_residency(self._site, replace(spec, base=base), start_job)
         check_recipe_is_understood(self._site, spec)
+        check_publish_base(self._site, spec)
         shared_data = await resolve_shared_data(self._site, self._questions, spec)
         nonce = os.urandom(8)
         mark = hashlib.sha256(nonce + repr(spec).encode()).hexdigest()[:8]
@@ -545,7 +550,7 @@ class AdminJobs:
             )
         if job.repeat and job.privacy.epsilon:
             found.append("each cycle costs the job's epsilon anew, until cycles_max or a dataset's epsilon_total")
-        if job.is_protected or job.repeat or job.is_split:
+        if job.is_protected or job.repeat or job.travels_as_split:
             if older := self._without(capability_for_job(job), job.residency):
                 found.append(
                     f"an older Atoll, which cannot read this job, runs at {name_some(self._site, older)}:"
@@ -572,6 +577,7 @@ class AdminJobs:
             and (supports(member.record, Capability.STANDING_TREES) or not (spec.repeat and spec.trees))
             and (supports(member.record, Capability.PERSONS) or not spec.protected_column)
             and (supports(member.record, Capability.SPLITS_JOBS) or not spec.is_split)
+            and (supports(member.record, Capability.ENGINES) or not spec.publish_base)
         ]
         if not (site.is_draining or site.site_jobs.is_barred_for_good):
             candidates.insert(0, (site.identity, site.swim.record))

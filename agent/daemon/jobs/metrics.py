@@ -81,6 +81,7 @@ def outcome(machine: JobMachine) -> JobOutcome:
         start=(job.start_job or "a file") if job.start else None,
         has_base=bool(job.base),
         publish_as=job.publish_as,
+        publish_base=job.publish_base,
         rule=job.robust_rule or "mean",
         bad_sites_max=job.bad_sites_max or None,
         update_bits=job.update_bits,

@@ -38,8 +38,10 @@ from agent.logic.site.site_events_and_effects import (
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.accuracy_messages import AccuracyReply, AccuracyRequest, AskedWorker
 from agent.wire.catalog_documents import ModelVersion, Rollout
+from agent.wire.engines import ENGINES
 from agent.wire.gateway_control_messages import AttachWorker
 from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.model_kinds import FOLDER_KINDS
 
 MEASURING = "its accuracy on this site's held-out rows is being measured"
 MEASURING_S_MAX = 4 * 3600.0
@@ -226,9 +228,8 @@ class AccuracyCheck:
 
         links = GatewayLinks(connect, DEDICATED_SLOTS, plan.slot_bytes, self._numbers)
         stack.callback(links.end)
-        trial = ModelTestLoad(
-            plan.trial(version), log=self._log_of(version), connect=links.renew, needs_sandbox=kind.needs_sandbox
-        )
+        launch = self._site.placer.keep_off_engines(plan.trial(version))
+        trial = ModelTestLoad(launch, log=self._log_of(version), connect=links.renew, needs_sandbox=kind.needs_sandbox)
         providers = plan.providers if kind.is_shared or (kind.tries_gpu and plan.gpus) else ()
         with closed_afterwards() as descriptors:
             message = await self._site.files.open(version, providers, descriptors)
@@ -248,6 +249,11 @@ class AccuracyCheck:
 
 def find_obstacle(plan: WorkerPlan, version: ModelVersion, judged: AccuracyRequirement) -> str:
     """Why the settings do not let the rows go to this version; empty if they do."""
+    if version.kind.is_adapter:
+        return "the accuracy of an adapter cannot be measured, because it runs only in the engine of its base model"
+    if version.kind.engine in FOLDER_KINDS:
+        label = ENGINES[version.kind.engine].label
+        return f"the accuracy of a model in {label} cannot be measured, because that would take an engine of its own"
     if not (judged.target or version.kind.is_shared):
         return "its rollout names no target"
     bound = plan.holdouts.get(judged.holdout)

@@ -13,22 +13,42 @@ A model that uses GPUs has a worker for each copy that ``placer`` asks for, and 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Literal, assert_never
 from weakref import WeakSet
 
+from agent.daemon.models.adapters import Adapters
+from agent.daemon.models.engine_outage import EngineOutage
 from agent.daemon.models.placer import CANNOT_RELOAD, as_overflow
 from agent.daemon.models.worker_plan import WorkerPlan
-from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess, ask_for_memory
+from agent.daemon.models.worker_process import (
+    EngineReport,
+    Report,
+    Supervision,
+    WorkerEnd,
+    WorkerProcess,
+    ask_for_memory,
+)
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.trainer_client import check_confined
+from agent.logic.serving.engine_memory import is_out_of_gpu_memory, why_never_fits
 from agent.logic.serving.model_placement import OVERFLOW, Place
-from agent.logic.serving.placement_ledger import Holding
+from agent.logic.serving.placement_ledger import Holding, NoRoom
 from agent.logic.site.models.devices import model_ready
 from agent.logic.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, ModelReady
 from agent.logic.training.trainer_messages import AttemptFailed
-from agent.wire.worker_messages import ModelLoaded, ModelRefused, ModelUnreadable, WorkerReady
+from agent.wire.catalog_documents import GpuNeeds
+from agent.wire.gateway_control_messages import BEING_LOADED
+from agent.wire.model_kinds import FOLDER_KINDS
+from agent.wire.worker_messages import (
+    EngineCapacity,
+    EngineStarts,
+    ModelLoaded,
+    ModelRefused,
+    ModelUnreadable,
+    WorkerReady,
+)
 
 ENDS_SHOWN = 3
 """This many ends of a model's processes within ``ENDS_WITHIN_S`` are reported as a problem."""
@@ -57,6 +77,8 @@ class DedicatedWorkers:
         retire: Callable[[WorkerProcess], Awaitable[None]],
         give_up: Callable[[bytes], None],
         count_crash: Callable[[], None],
+        adapters: Adapters,
+        find_patience: Callable[[list[bytes]], Mapping[bytes, float]],
         is_set_apart: bool = False,
         is_new: bool = True,
     ) -> None:
@@ -65,10 +87,12 @@ class DedicatedWorkers:
         ``start_worker`` adds a worker to ``workers``. ``give_up`` is called with the key of a model that cannot be
         loaded, and stops the group. ``count_crash`` is called whenever a worker ends without being told to.
         ``retire`` ends a worker after its requests. ``is_set_apart``: it is an ONNX model that keeps breaking the CUDA
-        context. ``is_new``: the site does not serve it yet.
+        context. ``is_new``: the site does not serve it yet. ``find_patience``: as for ``EngineOutage``.
         """
         self.source, self._site = source, supervision
         self._start_worker, self._give_up, self._count_crash = start_worker, give_up, count_crash
+        self._adapters = adapters
+        self._outage = EngineOutage(find_patience, self._withdraw)
         self._kind = kind = source.version.kind
         self.label = f"{source.version.name}:{source.version.version}"
         several = plan.torch_processes if kind.needs_torch else plan.processes
@@ -77,6 +101,10 @@ class DedicatedWorkers:
         self._count = 1 if kind.is_concurrent or self.is_placed else several
         self._gpu_providers = plan.providers if self.is_placed else ()
         self._failed_places: set[Place] = set()
+        self._too_few_gpus = 0
+        """Its engine has run out of memory on so many GPUs, although the estimate has fitted."""
+        self._no_room: NoRoom | None = None
+        """What the site was last told of its wait for GPUs."""
         self.places: dict[WorkerProcess, Place] = {}
         self.workers: dict[WorkerProcess, Stage] = {}
         self.cramped: WeakSet[WorkerProcess] = WeakSet()
@@ -122,6 +150,7 @@ class DedicatedWorkers:
     def want(self, source: LoadModel) -> None:
         """Handle the site's repeated request to load the same files."""
         self.source = source
+        self._no_room = None
         if self._ready is not None:
             asyncio.get_running_loop().call_soon(self._site.feed, self._ready)
         for worker, stage in self.workers.items():
@@ -143,20 +172,54 @@ class DedicatedWorkers:
         if key in self._site.unloads:
             places = []
         added_bytes = max((worker.gpu.added_bytes for worker in self.places), default=0)
-        yield Holding(key, self.label, version.bytes, places, copies, loading, self._is_new, added_bytes)
+        needs = self._find_needs(self._too_few_gpus)
+        yield Holding(key, self.label, version.bytes, places, copies, loading, self._is_new, added_bytes, needs)
+
+    def _find_needs(self, too_few_gpus: int) -> GpuNeeds | None:
+        needs = self._plan.find_gpu_needs(self.source.version)
+        return needs and replace(needs, counts=tuple(count for count in needs.counts if count > too_few_gpus))
+
+    def _may_fit_on_more_gpus(self, at: Place, reason: str) -> bool:
+        """Whether its engine has run out of memory, and the site has a larger set of GPUs for it."""
+        needs = self._find_needs(len(at.devices))
+        if needs is None or self.loaded or not is_out_of_gpu_memory(reason):
+            return False
+        ledger, gpus = self._site.placer.ledger, self._plan.gpus_for(self.source.version)
+        return not why_never_fits(needs, [ledger.reading(gpu).total_bytes for gpu in gpus])
 
     def ask_for_memory(self, gpu: str) -> bool:
         """As ``PlacedGroup.ask_for_memory``."""
         return ask_for_memory(worker for worker, at in self.places.items() if at.device == gpu)
 
-    def add_copy(self, key: bytes, at: Place) -> None:  # noqa: ARG002 - it has one model
+    def add_copy(self, key: bytes, at: Place) -> None:
         """As ``PlacedGroup.add_copy``."""
+        is_first = not self.places
         self._start_worker(self, at)
+        if at.promise and is_first and (self._no_room or not self._is_new):
+            self._no_room = None
+            self._stop_serving(ModelFailed(key, BEING_LOADED, is_temporary=True))
+
+    def lacks_gpus(self, key: bytes, why: NoRoom) -> None:
+        """As ``PlacedGroup.lacks_gpus``."""
+        if why.is_final:
+            self._give_up(key)
+            self._site.feed(ModelFailed(key, why.reason))
+        elif why != self._no_room:
+            self._no_room = why
+            _log.info("model %s is not served here: %s", self.label, why.reason)
+            waits = ModelFailed(key, why.reason, is_temporary=True, lacks_room=True, in_the_way=why.in_the_way)
+            self._stop_serving(waits)
+
+    def _stop_serving(self, why: ModelFailed) -> None:
+        """An engine takes minutes to come back, so requests must not wait for it here."""
+        self._ready, self._is_new = None, True
+        self._site.feed(why)
 
     def drop_copy(self, key: bytes, at: Place) -> Awaitable[None]:  # noqa: ARG002 - it has one model
         """As ``PlacedGroup.drop_copy``."""
         worker = next(worker for worker, place in self.places.items() if place == at)
         del self.workers[worker], self.places[worker]
+        self._adapters.remove_worker(self.source.key, worker)
         return self._retire(worker)
 
     def _is_kept_off_gpus(self, worker: WorkerProcess) -> bool:
@@ -187,6 +250,8 @@ class DedicatedWorkers:
         match await worker.load(self._site.files, self.source.version, providers, is_awaited):
             case True:
                 self.workers[worker] = "loading on the GPU" if providers else "loading"
+                if self._kind.engine:
+                    self._adapters.add_worker(self.source.key, worker)
             case False:
                 pass  # it has ended meanwhile, or the model is no longer wanted
             case BlobDamaged() as damaged:
@@ -208,12 +273,19 @@ class DedicatedWorkers:
     # --- workers ---------------------------------------------------------------------------------
     def reported(self, worker: WorkerProcess, message: Report) -> None:
         """As ``WorkerGroup.reported``."""
+        if isinstance(message, ModelRefused) and message.key != self.source.key:
+            self._adapters.reported(message)
+            return
         placer, at = self._site.placer, self.places.get(worker)
         placer.changed()
         match message:
             case WorkerReady():
                 self._up(worker)
             case ModelLoaded() | ModelRefused() if at is not None and placer.lacks_room(at, message):
+                placer.drop(self, message.key, at)
+            case ModelRefused() if at is not None and self._may_fit_on_more_gpus(at, message.reason):
+                _log.warning("model %s is placed again, on more GPUs: %s", self.label, message.reason)
+                self._too_few_gpus = len(at.devices)
                 placer.drop(self, message.key, at)
             case ModelLoaded():
                 self._loaded(worker, as_overflow(message) if self._is_kept_off_gpus(worker) else message)
@@ -223,6 +295,38 @@ class DedicatedWorkers:
                 worker.kill("the file of the model has changed on disk")
             case _:
                 assert_never(message)
+
+    def engine_reported(self, worker: WorkerProcess, message: EngineReport) -> None:
+        """Handle what only the worker of an engine reports."""
+        match message:
+            case EngineCapacity():
+                worker.links.limit(message.requests)
+            case EngineStarts(is_after_end=True):
+                self._engine_ended(worker, message.progress)
+            case EngineStarts():
+                if self._ready is None and self._is_wanted:
+                    self._site.feed(ModelFailed(self.source.key, message.progress, is_temporary=True))
+            case _:
+                self._adapters.reported(message)
+
+    def _engine_ended(self, worker: WorkerProcess, reason: str) -> None:
+        _log.warning("model %s: %s", self.label, reason)
+        self._count_crash()
+        self._ends.append((monotonic_s(), reason))
+        if self._is_further_copy(worker):  # the gateway gives its requests to the other copies
+            self._site.placer.drop(self, self.source.key, self.places[worker])
+        else:
+            self._begin_outage(worker, reason)
+
+    def _begin_outage(self, worker: WorkerProcess, reason: str) -> None:
+        self.waits_because = reason
+        self._outage.begin(worker, [self.source.key, *self._adapters.list_keys(self.source.key)], reason)
+
+    def _withdraw(self, reason: str) -> None:
+        """No request waits here for the engine any more."""
+        self._ready = None
+        if self._is_wanted:
+            self._site.feed(ModelFailed(self.source.key, reason, is_temporary=True))
 
     async def replace_worker(self, worker: WorkerProcess) -> None:
         """As ``WorkerGroup.replace_worker``. A placed worker finishes its requests, while the model is placed again."""
@@ -271,6 +375,7 @@ class DedicatedWorkers:
 
     def _loaded(self, worker: WorkerProcess, message: ModelLoaded) -> None:
         self.workers[worker], self.waits_because, self._is_new = "loaded", "", False
+        self._outage.end()
         if message.is_cramped:
             self.cramped.add(worker)
         self._passed_over = message.passed_over or ((self._gpu_fault,) if self._gpu_fault else ())
@@ -282,6 +387,8 @@ class DedicatedWorkers:
                 _log.warning("a server of model %s is down, and the others take its requests: %s", self.label, why)
         self.servers_down = dict(message.servers_down)
         places = message.requests if message.server_group else 0
+        if self._kind.engine:
+            worker.links.limit(message.requests)
         worker.links.hold((message.key,), message.server_group, places)  # before the view that calls it ready
         before, ready = self._ready, model_ready([replace(message, passed_over=self._passed_over)])
         if before is not None and (before.device, before.fallback) == (ready.device, ready.fallback):
@@ -295,6 +402,9 @@ class DedicatedWorkers:
     def ended(self, worker: WorkerProcess, end: WorkerEnd) -> None:
         """Blame the model only if the worker crashed while it loaded it, and no other worker has it."""
         stage, self.workers[worker] = self.workers[worker], "starting"
+        self._adapters.remove_worker(self.source.key, worker)
+        if stage == "loaded" and self._kind.engine in FOLDER_KINDS and not self.loaded:  # it takes minutes to come back
+            self._begin_outage(worker, f"its worker has ended ({end.reason}), and is started again")
         if end.is_blameless:
             return
         if stage == "loading on the GPU" and self._is_further_copy(worker):

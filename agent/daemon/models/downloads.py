@@ -67,7 +67,7 @@ class Downloads:
         unserved = [
             UnservedModel(name=item.version.name, version=item.version.version, reason=item.reason)
             for item in site.site_models.items.values()
-            if item.is_delayed and (item.version.kind.needs_upstream or item.version.kind.needs_llama_server)
+            if item.is_delayed and (item.version.kind.needs_upstream or item.version.kind.engine)
         ]
         return SiteDownloads(
             downloads=rows,
@@ -97,8 +97,9 @@ class Downloads:
         for item in items.values():
             if item.stage in ("held", "loading"):
                 model = item.version
-                # llama-server reports its load as a delay.
-                is_working = item.stage == "loading" and (not item.is_delayed or model.kind.needs_llama_server)
+                # An engine reports its load as a delay, and an adapter that of its base.
+                has_engine = bool(model.kind.engine) or model.kind.is_adapter
+                is_working = item.stage == "loading" and (not item.is_delayed or has_engine)
                 yield PendingModel(
                     name=model.name, version=model.version, state="loading", reason=item.reason, is_working=is_working
                 )

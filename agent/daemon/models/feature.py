@@ -37,6 +37,7 @@ from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.feature_registry import load_part
 from agent.logic.site.gateway_view_changes import ViewChanges
+from agent.logic.site.restart_patience import find_patience
 from agent.wire.answers.status import ModelsStatus
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.questions import ACCURACY_READINESS, DOWNLOADS, MODEL_REQUESTS, ROLLOUT_REASONS
@@ -88,6 +89,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     )
     core.lifecycle.close_later(inference.stop)
     core.effect_runner.inference = inference
+    inference.workers.find_patience = partial(find_patience, site)
     audit.on_chained = inference.chained
     audit.before_reading = inference.collect_audit_records
     inference.control_metrics = core.metrics

@@ -69,7 +69,7 @@ class ModelHoldings:
         if offered is None or offered.version.version != version.version:
             return False
         kind = version.kind
-        needs_software = kind.needs_upstream or kind.needs_llama_server or kind.needs_torch or kind.needs_sandbox
+        needs_software = kind.needs_upstream or kind.engine or kind.needs_torch or kind.needs_sandbox
         if needs_software or offered.deployment.asks_for_hardware:
             return False  # only each site knows whether it has these, or has approved the code
         key = model_key(version.name, version.version)

@@ -118,6 +118,10 @@ class AdminModels:
             follows_demand=version.name in self._driver.site.placement.loadable,
             sites=self._places(version, others),
         )
+        if version.kind.engine:
+            row.engine, row.engine_options = version.kind.engine, list(version.engine_options)
+        if version.base:
+            row.base = version.base
         if not row.more_files:
             del row.more_files
         if not row.follows_demand:
@@ -171,6 +175,8 @@ class AdminModels:
             return [_place(own, self._state(item), self._reason(item), item.service_us, _device(item), _fallback(item))]
         if site.site_blobs.overrides.is_unloaded(version.name, version.version):
             return [_place(own, "unloaded", self._decided(version))]
+        if key in site.versions.baseless and version.name not in site.placement.loadable:
+            return [_place(own, "refused", site.versions.bases.why_elsewhere(version))]
         return []
 
     def _state(self, item: ModelState) -> str:
@@ -214,6 +220,8 @@ class AdminModels:
 
     def _reason(self, item: ModelState) -> str:
         reason = item.reason or self._decided(item.version)
+        if item.stage == "loading":
+            reason = self._driver.site.versions.bases.why_waiting(item.version) or reason
         if not reason and item.version.name in self._driver.site.versions.handovers.kept:
             reason = HANDED_OVER
         if item.is_failing and not item.reason:

@@ -65,6 +65,7 @@ class ModelFiles:
             packages,
             may_fuse=version.may_fuse,
             hides_accuracy=has_floor,
+            is_adapter=version.kind.is_adapter,
         )
 
     async def damaged(self, version: ModelVersion) -> Digest | None:

@@ -7,16 +7,17 @@ from dataclasses import replace
 from typing import Protocol, TypeVar
 
 from agent.daemon.models.worker_gateway_links import ToGateway
-from agent.daemon.models.worker_plan import WorkerPlan
+from agent.daemon.models.worker_plan import DEVICE, Launch, WorkerPlan
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.memory_shortage import Shortage, find_shortage
 from agent.logic.serving.model_placement import OVERFLOW, Place
-from agent.logic.serving.placement_ledger import Holding, PlacementLedger
+from agent.logic.serving.placement_ledger import Holding, NoRoom, PlacementLedger
 from agent.logic.site.models.devices import model_ready
 from agent.wire.answers.models import GpuUse, ModelOnGpu
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import MovableModels, Traffic
 from agent.wire.membership_records import Device
+from agent.wire.model_kinds import FOLDER_KINDS
 from agent.wire.worker_messages import GpuReading, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import GPU_REQUIRED
 
@@ -59,6 +60,10 @@ class PlacedGroup(Protocol):
 
     def drop_copy(self, key: bytes, at: Place) -> Awaitable[None]:
         """Forget a copy at once; awaiting the result unloads it without failing its requests."""
+        ...
+
+    def lacks_gpus(self, key: bytes, why: NoRoom) -> None:
+        """Tell the site that an engine finds no GPUs. This is repeated as long as it lasts."""
         ...
 
 
@@ -123,6 +128,10 @@ class Placer:
 
     def take_reading(self, device: str, reading: GpuReading, before: GpuReading) -> None:
         """Take a worker's new reading; ``before`` is its former one."""
+        if reading.awaits:
+            self.ledger.without_driver.add(device)
+        elif reading.total_bytes:
+            self.ledger.without_driver.discard(device)
         is_short = reading.shortages > before.shortages
         memory = reading if reading.total_bytes else self.ledger.reading(device)
         if memory.total_bytes:
@@ -145,12 +154,17 @@ class Placer:
             return [*places]
         gpus = self._plan.gpus_for(version)
         found = [at for at in places if at.device in gpus]
+        if version.kind.engine in FOLDER_KINDS:
+            return found
         if self._plan.onnx.device.is_required and not (is_new or version.kind.spans_gpus):
             return found  # it waits for room, whereas the CPU would refuse it for good
         return [*found, *dict.fromkeys(Place(OVERFLOW, at.worker) for at in found)]
 
     def lacks_room(self, at: Place, report: ModelLoaded | ModelRefused) -> bool:
         """Learn from the result of a load; True if the GPU was too full, so that the copy must be given up."""
+        if at.promise:  # no other model has had that memory, so another try would end the same way
+            self.ledger.used([report.key], monotonic_s())
+            return False
         if isinstance(report, ModelRefused):
             cause = report.reason
             device = Device.UNKNOWN
@@ -177,7 +191,11 @@ class Placer:
         reading = self.ledger.reading(gpu)
         models = []
         for holding in holdings:
-            if any(place.device == gpu for place in holding.copies):
+            promises = [at.promise for at in (*holding.copies, *holding.loading) if at.promise and gpu in at.devices]
+            for promise in promises:
+                size_bytes = round(promise.share * reading.total_bytes) or holding.file_bytes // len(promise.gpus)
+                models.append(ModelOnGpu(model=holding.label, bytes=size_bytes))
+            if not promises and any(place.device == gpu for place in holding.copies):
                 size_bytes = self.ledger.size_bytes(holding)
                 if size_bytes:
                     models.append(ModelOnGpu(model=holding.label, bytes=size_bytes))
@@ -189,6 +207,18 @@ class Placer:
             is_hot=gpu in self.ledger.hot,
             models=models,
         )
+
+    def list_unpromised(self, gpus: Iterable[str]) -> tuple[str, ...]:
+        """Return the GPUs that a process may use which is not placed: an engine may be about to take the others."""
+        promised = self.ledger.list_promised(self._holdings())
+        return tuple(gpu for gpu in gpus if gpu not in promised)
+
+    def keep_off_engines(self, launch: Launch) -> Launch:
+        """Return the launch of a worker that tries or measures a model, without the GPUs that engines have."""
+        gpus = self.list_unpromised(self._plan.gpus)
+        if gpus == self._plan.gpus or launch.environment.get(DEVICE) in gpus:
+            return launch
+        return replace(launch, environment={**launch.environment, DEVICE: ",".join(gpus)})
 
     def without_copy(self) -> set[bytes]:
         """The keys of the models that have been loaded, and have since given up their last copy."""
@@ -214,6 +244,7 @@ class Placer:
         for gpu in self.ledger.crowded_gpus(holdings, began):
             if self._ask_for_memory(gpu):
                 self.ledger.asked_for_memory(gpu, began)
+        without_room = self.ledger.find_engines_without_room(holdings, began)
         for move in self.ledger.moves(holdings, began):
             holding, group = by_key[move.key]
             if move.is_load:
@@ -221,8 +252,11 @@ class Placer:
                 group.add_copy(move.key, move.place)
             else:
                 if len(holding.copies) == 1:
-                    _log.info("idle model %s is unloaded to make room on GPU %s", holding.label, move.place.device)
+                    gpus = ",".join(move.place.devices)
+                    _log.info("idle model %s is unloaded to make room on GPU %s", holding.label, gpus)
                 self.drop(group, move.key, move.place)
+        for key, why in without_room.items():
+            by_key[key][1].lacks_gpus(key, why)
         self._rests_until = monotonic_s() + REST * (monotonic_s() - began)
 
     def reload(self, group: PlacedGroup, key: bytes, at: Place) -> None:
@@ -234,6 +268,13 @@ class Placer:
         """Drop a copy. Its device makes no other change until the memory is free."""
         self.ledger.dropped(key, at, monotonic_s())
         self._spawn(self._await_memory(key, at, self._spawn(group.drop_copy(key, at))))
+
+    def unload(self, key: bytes, name: str, places: Iterable[Place], ended: Awaitable[object]) -> None:
+        """Note that the site no longer wants a version, whose memory is free when its workers have ``ended``."""
+        self.ledger.version_left(name, monotonic_s())
+        for at in places:
+            self.ledger.dropped(key, at, monotonic_s())
+            self._spawn(self._await_memory(key, at, ended))
 
     async def _await_memory(self, key: bytes, at: Place, unloaded: Awaitable[object]) -> None:
         await unloaded

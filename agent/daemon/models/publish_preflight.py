@@ -4,6 +4,7 @@ import asyncio
 import base64
 import binascii
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import cast
 
 from aiohttp import web
@@ -23,6 +24,7 @@ from agent.foundation.valid_name_patterns import MODEL
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX
 from agent.logic.catalog.deployment_impact import Holder, list_label_conflicts, list_shared_files, lose
 from agent.logic.catalog.deployment_site_matching import lacking_packages, place_of, selects
+from agent.logic.routing.policy_residency_labels import PolicyLabel, forwarded_label
 from agent.logic.site.models.trained_versions import newest
 from agent.logic.site.site import Site
 from agent.wire.answers.publishing import (
@@ -35,6 +37,7 @@ from agent.wire.answers.publishing import (
 )
 from agent.wire.catalog_documents import Body, Deployment, Key, ModelVersion
 from agent.wire.documents.kinds import BODIES
+from agent.wire.engines import LLAMA_SERVER
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import (
     GOLDEN_CHARS_MAX,
@@ -68,7 +71,7 @@ class AdminPublishing:
         present = self._present(model)
         deployment, version = present or (None, None)
         return PresentDeployment(
-            has_llama_server=self._site.versions.abilities.has_llama_server,
+            has_llama_server=LLAMA_SERVER.name in self._site.versions.abilities.engines,
             deployment=None if deployment is None else base64.b64encode(BODIES.pack(deployment)).decode(),
             golden="" if version is None else version.golden,
             residency=[] if version is None else list(version.residency),
@@ -97,6 +100,10 @@ class AdminPublishing:
                 if holder.is_alive and selects(body, version.residency, holder.place, groups)
             ]
             losing = lose(before, (body, version), holders, groups)
+            if version.base:
+                expected = [*self._name_sites_with_base(version.base).intersection(expected)]
+            if before is not None and before[1].base:  # its deployment selects sites that never had it
+                losing = sorted(self._name_sites_with_base(before[1].base).intersection(losing))
             plan = DeploymentPlan(model=body.model, expected=sorted(expected), losing=losing)
             if conflicts := list_label_conflicts(body, version, holders, groups):
                 plan.conflicts = conflicts
@@ -118,9 +125,11 @@ class AdminPublishing:
 
     async def affected_holdings(self, bodies: Sequence[Body], plans: Sequence[DeploymentPlan]) -> list[AffectedHolding]:
         """The work at sites that would lack its model; see ``DeployImpact``."""
-        from agent.daemon.models.deploy_impact import DeployImpact  # noqa: PLC0415 - loaded on first use
+        from agent.daemon.models.adapter_impact import list_affected_adapters  # noqa: PLC0415 - loaded on first use
+        from agent.daemon.models.deploy_impact import DeployImpact  # noqa: PLC0415 - the same
 
-        return await DeployImpact(self._site, bodies, plans).rows(self._holdings)
+        rows = await DeployImpact(self._site, bodies, plans).rows(self._holdings)
+        return rows + list_affected_adapters(self._site, bodies, plans)
 
     def _named_by_others(self, bodies: Sequence[Body]) -> list[Deployment]:
         """Current deployments that are not in ``bodies`` but name a model version that is."""
@@ -143,6 +152,20 @@ class AdminPublishing:
             if version.name == model:
                 return Deployment(model, version.version, sites), version
         return None
+
+    def _name_sites_with_base(self, base: str) -> set[str]:
+        """Return the sites that serve an adapter's base model in any version, or are certain to get it."""
+        name = base.partition(":")[0]
+        deployment, version = self._present(name) or (None, None)
+        if deployment is None or version is None or not deployment.is_active:
+            return set()
+        holders, groups = self._holders(name, version.version), self._site.identities.groups
+        names = {holder.place.name for holder in holders if holder.serves}
+        if not (deployment.replicas or deployment.asks_for_hardware):
+            places = (holder.place for holder in holders if not holder.refuses)
+            names |= {place.name for place in places if selects(deployment, version.residency, place, groups)}
+        bound = self._site.versions.all_versions().get((name, base.partition(":")[2]), version)
+        return names - {site.name for site in unfit_sites(self._site, bound.kind)} if bound.kind.engine else set()
 
     def _holders(self, model: str, version: str) -> list[Holder]:
         """Every site and whether it serves the model; ``version`` is the one deployed now."""
@@ -261,7 +284,13 @@ class AdminPublishing:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def placed(request: web.Request) -> web.Response:
-            return answer(self.placed(request.query.get("model", "")))
+            present = self.placed(request.query.get("model", ""))
+            label, within = (tuple(request.query.get(key, "").split()) for key in ("label", "within"))
+            if label and within:
+                with suppress(Refused):  # they have nothing in common
+                    groups = self._site.identities.groups
+                    present.common_residency = [*forwarded_label(label, [PolicyLabel("", within)], groups)]
+            return answer(present)
 
         async def plan(request: web.Request) -> web.Response:
             given = (await read_object(request)).get("bodies")

@@ -19,7 +19,7 @@ from agent.drivers.system.memory_tuning import resident_bytes
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.logic.serving.model_placement import OVERFLOW, Place
 from agent.logic.serving.model_worker_assignment import LoadInWorker, Pool
-from agent.logic.serving.placement_ledger import Holding
+from agent.logic.serving.placement_ledger import Holding, NoRoom
 from agent.logic.site.models.devices import model_ready
 from agent.logic.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, WorkerDown, WorkerUp
 from agent.wire.answers.status import Process
@@ -183,6 +183,9 @@ class SharedWorkers:
         """As ``PlacedGroup.ask_for_memory``."""
         there = (worker for index, worker in enumerate(self.workers) if self._plan.device_of(index) == gpu)
         return ask_for_memory(there)
+
+    def lacks_gpus(self, key: bytes, why: NoRoom) -> None:
+        """As ``PlacedGroup.lacks_gpus``; these workers have no engines."""
 
     def add_copy(self, key: bytes, at: Place) -> None:
         """As ``PlacedGroup.add_copy``."""

@@ -1,14 +1,15 @@
 """Finds the sites whose records show that they cannot serve a kind of model.
 
-A site's record says once, for all models, whether it has llama-server. Sites of older releases say nothing, which means
+A site's record says once, for all models, which engines it has. Sites of older releases say nothing, which means
 that they have none.
 """
 
-from agent.logic.catalog.deployment_site_matching import NO_LLAMA_SERVER, SiteProperties, place_of, selects
+from agent.logic.catalog.deployment_site_matching import SiteProperties, describe_lacking_engine, place_of, selects
 from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion
-from agent.wire.membership_records import Feature, SiteRecord
+from agent.wire.engines import ENGINES
+from agent.wire.membership_records import SiteRecord
 from agent.wire.model_kinds import ModelKind
 
 
@@ -18,7 +19,9 @@ def why_unfit(kind: ModelKind) -> str:
         return "its release runs no pipelines of transformers, and it forwards requests"
     if kind.runs_library:
         return "its release runs no libraries for tables, and it forwards requests"
-    return NO_LLAMA_SERVER if kind.needs_llama_server else ""
+    if kind.is_adapter:
+        return "its release serves no adapters, and it forwards requests"
+    return describe_lacking_engine(kind.engine) if kind.engine else ""
 
 
 def unfit_sites(site: Site, kind: ModelKind) -> list[SiteProperties]:
@@ -36,7 +39,9 @@ def _is_fit(record: SiteRecord, kind: ModelKind) -> bool:
         return supports(record, Capability.TRANSFORMERS)
     if kind.runs_library:
         return supports(record, Capability.TABLE_LIBRARIES)
-    return bool(record.features & Feature.LLAMA_SERVER)
+    if kind.is_adapter:
+        return supports(record, Capability.ENGINES)
+    return bool(record.features & ENGINES[kind.engine].feature)
 
 
 def name_sites_with_small_files(site: Site) -> set[str]:

@@ -54,6 +54,7 @@ class GatewayLinks:
         self._held: tuple[bytes, ...] | None = None
         """The models that the gateway was told of; None: it was told nothing."""
         self._servers = ("", 0)
+        self._requests_max: int | None = None
 
     @property
     def is_connected(self) -> bool:
@@ -102,10 +103,18 @@ class GatewayLinks:
         self._held, self._servers = keys, (server_group, places)
         self._repeat_held()
 
+    def limit(self, requests: int) -> None:
+        """Let the gateway send only so many requests at once, over all connections."""
+        self._requests_max = requests
+        self._repeat_held()
+
     def _repeat_held(self) -> None:
-        if self._held is not None:
-            for index in self._memories:
-                self._to_gateway(WorkerHolds(index, self._held, *self._servers), ())
+        if self._held is None:
+            return
+        each = self._slots[0]
+        for before, index in enumerate(self._memories):
+            slots = None if self._requests_max is None else min(max(self._requests_max - before * each, 0), each)
+            self._to_gateway(WorkerHolds(index, self._held, *self._servers, slots=slots), ())
 
     def running(self) -> frozenset[bytes]:
         """Return the models that the worker is running, or was when it ended."""

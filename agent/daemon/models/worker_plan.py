@@ -19,22 +19,30 @@ from agent.foundation.state_entries import StateFolder
 from agent.logic.bundles.code_bundle import HASH_SEED
 from agent.logic.hardware.runtime_settings import Hardware
 from agent.logic.hardware.visible_gpus import read_pins, training_gpus
+from agent.logic.serving.engine_memory import (
+    describe_bytes,
+    limit_adapter_slots,
+    plan_adapter_slots,
+    with_adapter_slots,
+)
 from agent.logic.serving.model_worker_assignment import worker_count
 from agent.logic.serving.onnx.parallel_run_choice import quiet_runs
 from agent.logic.training.origin_policy import ANYONE
-from agent.wire.catalog_documents import ModelVersion
+from agent.wire.catalog_documents import GpuNeeds, ModelVersion
+from agent.wire.engines import ENGINES, LLAMA_SERVER
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.live_settings import live
-from agent.wire.model_kinds import LOAD, ONNX, ModelKind
+from agent.wire.model_kinds import FOLDER_KINDS, LOAD, ONNX, ModelKind
 from agent.wire.worker_settings import (
     CPU_SLOTS_MIN,
+    GPU_REQUIRED,
     GPU_SLOTS_MIN,
     GPU_START_S_MAX,
     LINK_REQUESTS,
     REQUESTS_MAX,
     CodeSettings,
+    EngineSettings,
     LanguageSettings,
-    LlamaServerSettings,
     OnnxSettings,
     UpstreamSettings,
     WorkerSettings,
@@ -90,7 +98,8 @@ class WorkerPlan(Struct, kw_only=True):
     code: CodeSettings
     language: LanguageSettings
     upstreams: dict[str, UpstreamSettings] = live(default_factory=dict)
-    llama_server: LlamaServerSettings = field(default_factory=LlamaServerSettings)
+    engines: dict[str, EngineSettings] = field(default_factory=dict)
+    """Those that are installed, by name."""
     devices: tuple[str, ...]
     """The accelerators of each shared worker (``CUDA_VISIBLE_DEVICES``), one entry per worker; empty = any."""
     slots: int
@@ -105,6 +114,8 @@ class WorkerPlan(Struct, kw_only=True):
     """Execution providers in order of preference, from the hardware profile."""
     gpus: tuple[str, ...] = ()
     """As in ``Hardware``."""
+    machine_bytes: int = 0
+    """The memory of this machine; 0: unknown."""
     training_gpus: tuple[str, ...] = ()
     pinned_gpus: dict[str, tuple[str, ...]] = field(default_factory=dict)
     """The only GPUs that a model may use, by its name."""
@@ -135,7 +146,8 @@ class WorkerPlan(Struct, kw_only=True):
     @property
     def llama_server_chooses_gpus(self) -> bool:
         """Whether the operator's options say which GPUs it uses."""
-        return any(option.partition("=")[0] in _GPU_CHOICE for option in self.llama_server.options)
+        options = self.engines.get(LLAMA_SERVER.name, EngineSettings()).options
+        return any(option.partition("=")[0] in _GPU_CHOICE for option in options)
 
     def device_of(self, index: int) -> str:
         """Return the name under which models are placed on a shared worker's device."""
@@ -143,9 +155,51 @@ class WorkerPlan(Struct, kw_only=True):
 
     def gpus_for(self, version: ModelVersion) -> tuple[str, ...]:
         """Return the GPUs that a model may use."""
-        return self.pinned_gpus.get(version.name, self.gpus)
+        gpus = self.pinned_gpus.get(version.name, self.gpus)
+        engine = self._find_folder_engine(version)
+        return gpus if engine is None else tuple(gpu for gpu in gpus if gpu in engine.gpus)
 
-    def wrong_pin(self, version: ModelVersion) -> str:
+    def _find_folder_engine(self, version: ModelVersion) -> EngineSettings | None:
+        return self.engines.get(version.kind.engine) if version.kind.engine in FOLDER_KINDS else None
+
+    def find_gpu_needs(self, version: ModelVersion) -> GpuNeeds | None:
+        """Return what a Hugging Face folder needs of this site's GPUs; None for other kinds."""
+        if version.kind.engine not in FOLDER_KINDS:
+            return None
+        needs = version.gpu_needs or GpuNeeds(version.bytes)
+        settings = limit_adapter_slots(self._find_folder_engine(version) or EngineSettings(), needs)
+        return with_adapter_slots(needs, plan_adapter_slots(settings))
+
+    def why_no_device(self, version: ModelVersion) -> str:
+        """Say why the site's settings and hardware leave a model nothing to run on; empty if they do."""
+        engine = self._find_folder_engine(version)
+        if (fault := self._wrong_pin(version)) or engine is None:
+            return fault
+        setting = f"engines.{engine.engine}.gpus"
+        mend = "correct the setting, and restart the agent"
+        if unknown := [gpu for gpu in engine.gpus if gpu not in self.gpus]:
+            return f"{setting} names GPU {unknown[0]}, but the site has {', '.join(self.gpus) or 'none'}; {mend}"
+        if not self.gpus:
+            return self._why_not_on_cpu(version, engine)
+        return "" if self.gpus_for(version) else f"serving.model_gpus names no GPU for it that is in {setting}; {mend}"
+
+    def _why_not_on_cpu(self, version: ModelVersion, engine: EngineSettings) -> str:
+        if ENGINES[engine.engine].needs_gpu:
+            return f"{ENGINES[engine.engine].label} needs a GPU, and this site has none; deploy the model with --gpu"
+        if engine.device.is_required:
+            return f"{GPU_REQUIRED}: this site has none"
+        needs = self.find_gpu_needs(version)
+        assert needs is not None
+        limits = {"the machine has": self.machine_bytes, "serving.worker_memory_bytes allows": engine.memory_bytes}
+        for limit, size in limits.items():
+            if 0 < size < needs.bytes:
+                return (
+                    f"it needs {describe_bytes(needs.bytes)} of memory, and {limit} {describe_bytes(size)};"
+                    " push it with a shorter context, or deploy it at larger sites"
+                )
+        return ""
+
+    def _wrong_pin(self, version: ModelVersion) -> str:
         """Say why the operator's choice of GPUs for a model cannot be followed; empty if it can."""
         usable = self.gpus[: len(self.devices)] if version.kind.is_shared else self.gpus
         if unknown := [gpu for gpu in self.pinned_gpus.get(version.name, ()) if gpu not in usable]:
@@ -168,7 +222,7 @@ class WorkerPlan(Struct, kw_only=True):
         """Return how a worker for this model alone is started.
 
         Raises:
-            NotFound: it is a model of an upstream that this site does not have, or needs llama-server or a feature,
+            NotFound: it is a model of an upstream that this site does not have, or needs an engine or a feature,
                 and there is none.
         """
         kind = version.kind
@@ -176,12 +230,8 @@ class WorkerPlan(Struct, kw_only=True):
         environment = {"GLIBC_TUNABLES": kind.tunables} if kind.tunables else {}
         if kind is LOAD:
             environment["PYTHONHASHSEED"] = HASH_SEED
-        if kind.settings == "llama_server":
-            if not self.llama_server.program:
-                raise NotFound(
-                    "this site has no llama-server", mend="push the model at a site that has it, or with --no-check"
-                )
-            return Launch(module, self.llama_server, environment, self.llama_server.requests)
+        if kind.engine:
+            return self._launch_engine(module, version)
         if kind.settings != "upstream":
             settings: dict[str, WorkerSettings] = {
                 "onnx": ISOLATED,
@@ -199,6 +249,21 @@ class WorkerPlan(Struct, kw_only=True):
             environment[server.key_variable] = key
         return Launch(module, server, environment, slots=LINK_REQUESTS)
 
+    def _launch_engine(self, module: str, version: ModelVersion) -> Launch:
+        if (settings := self.engines.get(version.kind.engine)) is None:
+            raise NotFound(
+                f"this site has no {ENGINES[version.kind.engine].label}",
+                mend="push the model at a site that has it, or with --no-check",
+            )
+        if settings.engine == LLAMA_SERVER.name:
+            return Launch(module, settings, {}, settings.requests)
+        # One model must not write kernels that another one runs.
+        own = replace(settings, cache_folder=str(Path(settings.cache_folder, version.name)))
+        own = replace(own, gpus=())  # only the placer gives it any
+        if version.gpu_needs:
+            own = limit_adapter_slots(own, version.gpu_needs)
+        return Launch(module, own, {}, slots=LINK_REQUESTS)
+
     def _fit_files(self, version: ModelVersion) -> CodeSettings:
         """The limit of a log holds for every file that a process writes, and code gets its fitted models as files."""
         if not version.more_files or version.kind.runs_library:
@@ -210,7 +275,7 @@ class WorkerPlan(Struct, kw_only=True):
         """Return how the worker is started that tries a model before it is published; raises as ``dedicated``."""
         if not version.kind.is_shared:
             launch = self.dedicated(version)
-            if isinstance(given := launch.settings, LanguageSettings | LlamaServerSettings):  # the CPU can try it
+            if isinstance(given := launch.settings, LanguageSettings | EngineSettings):  # the CPU can try it
                 return replace(launch, settings=replace(given, device=replace(given.device, is_required=False)))
             return launch
         alone = replace(
@@ -240,7 +305,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
     # Second sessions would take threads or memory that the operator has limited.
     is_automatic = not (serving.threads or serving.threads_per_run or serving.worker_memory_bytes)
     text_bytes = serving.text_memory_bytes or machine_bytes // TEXT_PART
-    llama, training = serving.llama_server, settings.training
+    training = settings.training
     cores = hardware.inference_threads + 1
     code_threads = max(min(cores, CODE_THREADS_MIN), cores // (code.processes or PROCESSES_MAX))
     return WorkerPlan(
@@ -270,16 +335,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             answer_bytes_max=serving.request_bytes_max,
         ),
         upstreams={name: _upstream(part) for name, part in settings.upstreams.items()},
-        llama_server=LlamaServerSettings(
-            llama.find_program(),
-            text_bytes,
-            serving.threads or hardware.run_threads,
-            llama.requests,
-            llama.options,
-            serving.worker_memory_bytes,
-            device=settings.hardware.device_settings(),
-            timeouts=llama.timeouts.for_worker(),
-        ),
+        engines=_plan_engines(settings, hardware, text_bytes),
         devices=_devices(count, hardware.gpus),
         slots=-(-serving.slots // count) or _slots(runs, count, has_gpus=bool(hardware.gpus)),
         processes=code.count_processes(),
@@ -287,6 +343,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         slot_bytes=slot_bytes(serving.request_bytes_max),
         providers=hardware.providers,
         gpus=hardware.gpus,
+        machine_bytes=machine_bytes,
         training_gpus=training_gpus(
             ",".join(hardware.gpus), training.gpu if training.enabled else -1, training.code.processes
         ),
@@ -311,6 +368,36 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             for name, dataset in settings.datasets.items()
         },
     )
+
+
+def _plan_engines(settings: SiteSettings, hardware: Hardware, text_bytes: int) -> dict[str, EngineSettings]:
+    serving = settings.serving
+    engines = {}
+    for name, program in settings.find_engines().items():
+        section = settings.engines.get(name)
+        common = section or serving.llama_server
+        engines[name] = EngineSettings(
+            program,
+            text_bytes,
+            serving.threads or hardware.run_threads,
+            common.requests,
+            common.options,
+            serving.worker_memory_bytes,
+            device=settings.hardware.device_settings(),
+            timeouts=common.timeouts.for_worker(),
+            engine=name,
+            work_folder=str(settings.state_dir / StateFolder.ENGINES / "unpacked"),
+        )
+        if section is not None:
+            engines[name] = replace(
+                engines[name],
+                gpus=section.gpus or hardware.gpus,
+                adapters=section.adapters,
+                adapter_rank_max=section.adapter_rank_max,
+                cache_folder=str(settings.state_dir / StateFolder.ENGINES / name),
+                variables=section.variables,
+            )
+    return engines
 
 
 def _slots(runs: int, workers: int, *, has_gpus: bool) -> int:

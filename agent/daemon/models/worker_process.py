@@ -24,6 +24,10 @@ from agent.wire.worker_messages import (
     EXIT_GPU_FAULT,
     FROM_WORKER,
     TO_WORKER,
+    AdapterInMemory,
+    AdapterLoaded,
+    EngineCapacity,
+    EngineStarts,
     GpuReading,
     LivenessCheck,
     ModelLoaded,
@@ -40,6 +44,7 @@ IDLE_WAIT_S = 10.0
 IDLE_LOOK_S = 0.05
 
 Report = WorkerReady | ModelLoaded | ModelRefused | ModelUnreadable
+EngineReport = EngineStarts | EngineCapacity | AdapterLoaded | AdapterInMemory
 
 
 class Supervision(Struct):
@@ -118,6 +123,8 @@ class WorkerProcess:
         """The latest reading of its present process. If CUDA works, the first one comes before ``WorkerReady``."""
         self.on_gpu: Callable[[GpuReading], None] = lambda _: None
         """Called with the former reading whenever ``gpu`` has changed."""
+        self.on_engine: Callable[[EngineReport], None] = lambda _: None
+        """Called with what only the worker of an engine reports."""
         self._is_renewing = False
         self._fault = ""
         self._oom_kills = 0
@@ -156,6 +163,10 @@ class WorkerProcess:
             except (AtollError, OSError) as error:
                 return ModelFailed(key, f"its bytes cannot be read: {error}")
             return is_awaited() and self.child.post(TO_WORKER.pack(message), descriptors)
+
+    def post(self, message: object) -> None:
+        """Send a message of ``TO_WORKER``, if the worker runs."""
+        self.child.post(TO_WORKER.pack(message))
 
     def kill(self, fault: str) -> None:
         """End it because of ``fault``; it is started again."""
@@ -197,6 +208,9 @@ class WorkerProcess:
                 before = self.gpu
                 self.gpu = message.gpu
                 self.on_gpu(before)
+            return
+        if isinstance(message, EngineReport):
+            self.on_engine(message)
             return
         if isinstance(message, WorkerReady):
             self.runtime, self.sandbox = message.runtime, message.sandbox

@@ -6,7 +6,7 @@ model.
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -17,6 +17,7 @@ from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.models.accuracy_check import AccuracyCheck
+from agent.daemon.models.adapters import Adapters
 from agent.daemon.models.dedicated_workers import DedicatedWorkers
 from agent.daemon.models.delayed_unloads import ANSWER_S_MAX, UNLOAD_AFTER_S, DelayedUnloads
 from agent.daemon.models.gpu_driver_wait import GpuDriverWait
@@ -35,13 +36,21 @@ from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.valid_name_patterns import MODEL
 from agent.logic.serving.model_placement import OVERFLOW, Place
-from agent.logic.site.site_events_and_effects import LoadModel, ModelFailed, ModelReleased, SiteEvent, UnloadModel
+from agent.logic.site.site_events_and_effects import (
+    LoadModel,
+    ModelFailed,
+    ModelReady,
+    ModelReleased,
+    SiteEvent,
+    UnloadModel,
+)
 from agent.wire.answers.models import GpuList, ModelLog
 from agent.wire.answers.status import Process
 from agent.wire.catalog_documents import ModelVersion
+from agent.wire.gateway_control_messages import base_key
 from agent.wire.live_settings import updated
 from agent.wire.worker_messages import GpuReading, ModelLoaded
-from agent.wire.worker_settings import GPU_REQUIRED, LanguageSettings, LlamaServerSettings, OnnxSettings
+from agent.wire.worker_settings import GPU_REQUIRED, EngineSettings, LanguageSettings, OnnxSettings
 
 LOGS_EVERY_S = 1.0
 RETIRE_LOOK_S = 0.2
@@ -74,6 +83,9 @@ class Workers:
         self.unloads = DelayedUnloads(plan.unload_after_s, self._unload)
         self.placer: Placer = Placer(plan, lambda: (self.shared, *self._dedicated.values()), to_gateway, spawn)
         self._site = Supervision(ModelFiles(blobs, plan), self.unloads, self._tell_site, spawn, self.placer)
+        self._adapters = Adapters(self._site.files, self._tell_of_adapter, spawn)
+        self.find_patience: Callable[[list[bytes]], Mapping[bytes, float]] = lambda keys: dict.fromkeys(keys, 0.0)
+        """As for ``EngineOutage``."""
         self._logs = ModelLogs(plan.logs_dir, plan.code.log_bytes)
         self.shared = SharedWorkers(plan, self._site, to_gateway, self._dedicate)
         self._dedicated: dict[bytes, DedicatedWorkers] = {}
@@ -197,6 +209,11 @@ class Workers:
         if isinstance(event, ModelFailed) and GPU_REQUIRED in event.reason:
             self._lacking_gpu.add(event.key)
         self._feed(event)
+        self._adapters.follow(event)
+
+    def _tell_of_adapter(self, event: SiteEvent) -> None:
+        if not (isinstance(event, ModelReady | ModelFailed) and event.key in self.unloads):
+            self._feed(event)
 
     def _retry_refused(self) -> None:
         keys = sorted(self._lacking_gpu)
@@ -204,14 +221,14 @@ class Workers:
         for key in keys:
             self._feed(ModelReleased(key))
 
-    async def _pass_room_on(self, name: str, ends: Iterable[Awaitable[None]]) -> None:
+    async def _pass_room_on(self, name: str, ended: Awaitable[object]) -> None:
         """Wait until a version has left its GPU, and then reload the model's versions that lacked room beside it."""
         cramped = [
             worker
             for group, worker in self._dedicated_workers()
             if group.source.version.name == name and worker in group.cramped
         ]
-        await _all_of(ends)
+        await ended
         for worker in cramped:
             await worker.replace()
 
@@ -228,7 +245,11 @@ class Workers:
         key = effect.key
         self.unloads.cancel(key)
         version = effect.version
-        if fault := self._plan.wrong_pin(version):
+        if version.kind.is_adapter:
+            self._adapters.want(version)
+            self.placer.ledger.used([base_key(version)], monotonic_s())  # an idle base may have left its GPU
+            return
+        if fault := self._plan.why_no_device(version):
             asyncio.get_running_loop().call_soon(self._site.feed, ModelFailed(key, fault))
             return
         if (group := self._dedicated.get(key)) is not None:
@@ -246,14 +267,16 @@ class Workers:
     def _unload(self, key: bytes) -> None:
         self.unloads.cancel(key)
         self.shared.unload(key)
+        self._adapters.unload(key)
         self.placer.ledger.forget(key)
         group = self._dedicated.get(key)
         if group is None:
             return
-        if group.loaded:
-            self._site.spawn(self._pass_room_on(group.source.version.name, self._stop_group(key)))
-        else:
-            self._site.spawn(_all_of(self._stop_group(key)))
+        name, was_loaded = group.source.version.name, group.loaded
+        ended = self._site.spawn(_all_of(self._stop_group(key)))
+        self.placer.unload(key, name, group.places.values(), ended)
+        if was_loaded:
+            self._site.spawn(self._pass_room_on(name, ended))
 
     def _stop_group(self, key: bytes) -> list[Awaitable[None]]:
         workers = self._dedicated.pop(key).workers
@@ -276,6 +299,8 @@ class Workers:
             start_worker=self._start_worker,
             give_up=self._unload,
             count_crash=self._count_crash,
+            adapters=self._adapters,
+            find_patience=self.find_patience,
             retire=self._retire_copy,
             is_set_apart=is_set_apart,
             is_new=is_new,
@@ -289,7 +314,7 @@ class Workers:
         plan = self._plan
         version = group.source.version
         launch = plan.set_apart() if group.is_set_apart else plan.dedicated(version)
-        if isinstance(launch.settings, LlamaServerSettings):
+        if isinstance(launch.settings, EngineSettings):
             launch = replace(launch, settings=replace(launch.settings, is_shared=self.count_applications() > 1))
         if at is None:
             return launch
@@ -298,7 +323,11 @@ class Workers:
             # A CUDA context alone would take memory of a GPU.
             cpu_only = replace(settings.device, providers=())
             return replace(launch, settings=replace(settings, device=cpu_only))
-        gpus = plan.gpus_for(version) if at.device == OVERFLOW else (at.device,)
+        if at.promise and isinstance(settings, EngineSettings):
+            launch = replace(launch, settings=replace(settings, gpus=at.devices, gpu_share=at.promise.share))
+        gpus = plan.gpus_for(version) if at.device == OVERFLOW else at.devices
+        if at.device == OVERFLOW and not plan.llama_server_chooses_gpus:
+            gpus = self.placer.list_unpromised(gpus)
         if gpus == plan.gpus:
             return launch
         environment = {**launch.environment, DEVICE: ",".join(gpus)}
@@ -317,6 +346,7 @@ class Workers:
         if at is not None:
             group.places[worker] = at
         worker.on_gpu = partial(self._take_reading, worker, OVERFLOW if at is None else at.device)
+        worker.on_engine = partial(group.engine_reported, worker)
         self._site.spawn(worker.child.run())
 
     def _links(self, version: ModelVersion, launch: Launch) -> GatewayLinks:
@@ -335,7 +365,7 @@ class Workers:
             UsageError, Busy: as ``ModelTestLoad.run``.
             Corruption, NotFound: its files are damaged or not here.
         """
-        launch = self._plan.trial(version)
+        launch = self.placer.keep_off_engines(self._plan.trial(version))
         links, providers = self._links(version, launch), tuple[str, ...]()
         if version.kind.is_shared:
             trial, providers = ModelTestLoad(launch), self._plan.providers
@@ -385,6 +415,8 @@ class Workers:
     # --- status ----------------------------------------------------------------------------------
     def is_running(self, key: bytes) -> bool:
         """Whether a dedicated worker runs a request for a model; the gateway reports that up to a second later."""
+        if (base := self._adapters.find_base(key)) is not None and base in self._dedicated:
+            return any(key in worker.links.running() for worker in self._dedicated[base].workers)
         workers = self._dedicated[key].workers if key in self._dedicated else ()
         return any(worker.child.pid is not None and worker.links.running() for worker in workers)
 

@@ -30,6 +30,8 @@ class GgufTensor(NamedTuple):
     """A number of ``ggml_type``."""
     offset: int
     """From ``GgufTable.data_start``."""
+    shape: tuple[int, ...]
+    """In the order of ggml: a matrix has its inputs first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,8 +84,9 @@ class _Reader:
         for _ in range(count):
             name = self._text()
             (dimensions,) = self._take("I")
-            self._at += 8 * dimensions
-            tensors.append(GgufTensor(name, *self._take("IQ")))
+            shape = self._take(f"{dimensions}Q")
+            kind, offset = self._take("IQ")
+            tensors.append(GgufTensor(name, kind, offset, shape))
         return GgufTable(values, places, tuple(tensors), self._at)
 
     def _take(self, form: str) -> tuple[Any, ...]:

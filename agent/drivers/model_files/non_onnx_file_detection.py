@@ -107,6 +107,8 @@ def wrong_folder_type(path: Path) -> WrongFileType | None:
         return WrongFileType(f"a directory with {files} inside", f"push the file: {found[-1]}")
     if (path / "config.json").is_file():
         return _of_transformers(path)
+    if (path / "adapter_config.json").is_file():
+        return WrongFileType("the directory of a PEFT adapter", "name the model that it changes with --base NAME")
     return None
 
 

@@ -41,7 +41,7 @@ def weight_files(folder: Path) -> list[Path]:
         raise UsageError(
             f"{folder} has an adapter (adapter_config.json)",
             why="the model would respond without it",
-            mend="merge it, in Python: "
+            mend="push a LoRA adapter with --base NAME; or merge it, in Python: "
             "peft.AutoPeftModel.from_pretrained(DIR).merge_and_unload().save_pretrained(NEW);"
             " then copy the tokenizer's files to NEW, and push that",
         )

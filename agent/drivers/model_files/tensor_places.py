@@ -90,7 +90,7 @@ def _gguf(file: int, size: int) -> list[TensorPlace]:
         ]
         tensors = (
             TensorPlace(name, table.data_start + offset, -1, _GGUF_WIDTHS.get(kind, 1))
-            for name, kind, offset in table.tensors
+            for name, kind, offset, _ in table.tensors
         )
         return [*(value for value in values if value.length >= _PAGE_BYTES), *_up_to_the_next(tensors, size)]
     return []

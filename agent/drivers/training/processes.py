@@ -526,7 +526,7 @@ class Trainers:
         if data is not None and (job.privacy.is_enforced or policy.has_noise):  # a verdict has none
             return Verdict()
         given = [parameters, model]
-        if code is not None and job.publish_as != "language":
+        if code is not None and job.publish_as != "language" and not job.publish_base:
             given.append(await self._serve(job, data, model, code))
         holder = self._result_trainer(job, None, code) if data is None else self._warm_trainer(job, data, code)
         async with holder as trainer:
@@ -695,7 +695,7 @@ class Trainers:
             if code is not None:
                 room, size = self._room(trainer.limits), trainer.loaded.size
                 room.check_files(size.shared_values, await asyncio.to_thread(trainer.free_bytes))
-                if job.publish and job.publish_as:  # this site is to export the model in the end
+                if job.publish and job.publish_as and not job.publish_base:  # this site is to merge it in the end
                     room.check_merge(size)
             request = InitialiseRequest("initial.safetensors", needs_example, cycle)
             with contextlib.ExitStack() as files:

@@ -24,6 +24,9 @@ class AttemptHealth:
     def __init__(self, router: Router) -> None:
         self._router = router
         self.detection = router.latency.health
+        self._engines = router.latency.engines
+        self._has_engines = False
+        """Whether any request has been for an engine. Until then, no request pays for looking one up."""
         self._workers = OutlierDetection[tuple[int, bytes]]()
         """By a worker's index and a model's key."""
 
@@ -33,6 +36,9 @@ class AttemptHealth:
         attempt = entry.health = self.detection.begin(
             host, request.application, outcome.begun_s, entry.earlier, is_stream=request.is_stream
         )
+        if request.routing.model.kind.passes_through and (engine := self._find_engine(host)) is not None:
+            self._has_engines = True
+            self._engines.start_trial(engine, outcome.begun_s)
         if request.is_stream or request.wants_last_only:
             outcome.on_piece = lambda: self.detection.heard(attempt, monotonic_s())
         return attempt
@@ -62,6 +68,22 @@ class AttemptHealth:
 
     def end(self, attempt: Attempt[Host], outcome: RequestOutcome) -> None:
         """Note how the attempt has ended."""
+        self._end_for_model(attempt, outcome)
+        if not self._has_engines:
+            return
+        engine, is_answered = self._find_engine(attempt.host), outcome.ending is Ending.ANSWERED
+        if engine is not None and (is_answered or (attempt.failure and not attempt.is_excused)):
+            turn = self._engines.begin(engine, attempt.host[1].hex(), outcome.begun_s)
+            ending = Ending.ANSWERED if is_answered else Ending.FAILED
+            self._engines.end(turn, ending, outcome.begun_s + outcome.took_s, is_grave=attempt.is_grave)
+
+    def _find_engine(self, host: Host) -> Host | None:
+        """Return the host of ``SiteLatency.engines``; None for a model that shares no engine with adapters."""
+        site, key = host
+        model = self._router.view.known.get(key)
+        return (site, model.queue_key) if model is not None and (model.base_key or model.kind.engine) else None
+
+    def _end_for_model(self, attempt: Attempt[Host], outcome: RequestOutcome) -> None:
         now_s = outcome.begun_s + outcome.took_s
         ending = outcome.ending
         if ending is Ending.ANSWERED:

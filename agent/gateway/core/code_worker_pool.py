@@ -3,7 +3,7 @@
 Each process handles one request at a time. All processes of a model share one queue, so a request goes to the first one
 that is free and never waits behind one that runs long. Each model has its own admission control: long runs of its code
 do not make the site look busy for other models. The worker of an upstream model counts as several processes, each with
-many slots.
+many slots. The adapters of a model have its pool.
 
 A process that has not answered ``GRACE_S`` after the deadline is reported, and the control process ends it. If a
 process ends, only its own request fails, and the request is retried only if the process was ended from outside.
@@ -26,7 +26,7 @@ from agent.logic.routing.decisions.routing_context import extended_deadline
 from agent.logic.serving.admission import Admission, QueueTooLong, Ticket
 from agent.logic.serving.error_responses import OK, DeadlineExceeded, RequestLost
 from agent.logic.serving.fair_queue import QueueTurn, flow_requests_max
-from agent.logic.serving.language_interface import UPSTREAM
+from agent.logic.serving.language_interface import ENGINE, UPSTREAM
 from agent.logic.serving.model_signature import LANGUAGE, signature_of_metadata
 from agent.logic.serving.python_function_signature import kinds_of
 from agent.logic.serving.token_cost import FADE_S, SLOWING, STALL_S, TokenMeter, TokenTimes
@@ -74,6 +74,10 @@ class CodeProcess:
         self.link, self.calls, self.stuck = link, calls, stuck
         self.held: dict[int, _Held] = {}
         """By the ``id`` of each request's turn, as the turns of two requests may be equal."""
+        self.places = 0
+        """How many of its slots its pool uses."""
+        self.surplus = 0
+        """Places that were taken away while requests held them."""
         link.reserve_nothing()
 
     @property
@@ -172,7 +176,8 @@ class CodeWorkerPool:
             self.is_stream = kinds_of(signature).is_stream
             if signature.platform == LANGUAGE:
                 self._upstream = upstream = dict(signature.notes).get(UPSTREAM, "")
-                self.meter = TokenMeter(model.service_us, SERVER_SLOWING if upstream else SLOWING)
+                is_batching = upstream or ENGINE in dict(signature.notes)
+                self.meter = TokenMeter(model.service_us, SERVER_SLOWING if is_batching else SLOWING)
                 self._server()
                 # Generating a text may take an hour, so one place stays free for other flows even if there are few.
                 self._keep_place_free(is_kept=True)
@@ -200,9 +205,18 @@ class CodeWorkerPool:
             if self.meter.runs == 2:  # noqa: PLR2004 - the first with which the cold start can be compared
                 self.meter.forget_stall()
 
-    def add(self, process: CodeProcess) -> None:
-        """Give requests to a process that has loaded the model, unless it is late and about to be replaced."""
-        if process in self._processes or not process.link.is_up or process.is_stuck:
+    def add(self, process: CodeProcess, slots: int | None = None) -> None:
+        """Give requests to a process that has loaded the model, unless it is late and about to be replaced.
+
+        ``slots``: as in ``WorkerHolds``. It may be called again with another number.
+        """
+        if not process.link.is_up or process.is_stuck:
+            return
+        places = process.link.slots if slots is None else slots
+        if process in self._processes:
+            if places != process.places:
+                self._resize(process, places)
+                self._keep_place_free(is_kept=self.admission.keeps_runners)
             return
         if self._restart is not None:
             self._restart.cancel()
@@ -210,9 +224,15 @@ class CodeWorkerPool:
         self._processes.add(process)
         process.link.on_change = lambda: self._changed(process)
         process.link.on_left = lambda turn: self._free(process, turn)
-        for _ in range(process.link.slots):
-            self._places.add(process)
+        self._resize(process, places)
         self._server()
+
+    def _resize(self, process: CodeProcess, places: int) -> None:
+        for _ in range(places - process.places):
+            self._places.add(process)
+        for _ in range(process.places - places):
+            process.surplus += not self._places.remove(process)
+        process.places = places
 
     def limit(self, server_group: str, places: int) -> None:
         """Take what ``WorkerHolds`` says of the upstream's servers."""
@@ -240,8 +260,8 @@ class CodeWorkerPool:
         if process not in self._processes:
             return
         self._processes.remove(process)
-        for _ in range(process.link.slots):
-            self._places.remove(process)
+        self._resize(process, 0)
+        process.surplus = 0
         for held in process.held.values():
             held.is_removed = True
         if not self._processes:
@@ -264,7 +284,13 @@ class CodeWorkerPool:
         process = await self._acquire(run, turn)
         try:
             return await process.link.infer(
-                request.body, header_bytes, self.key, request.deadline, turn, received_at, request.answer_to
+                request.body,
+                header_bytes,
+                request.routing.model.key,
+                request.deadline,
+                turn,
+                received_at,
+                request.answer_to,
             )
         except WorkerGone as error:
             raise await _explain_loss(run, process, error) from error
@@ -283,7 +309,13 @@ class CodeWorkerPool:
             self._check_room(turn)
         process = await self._acquire(run, turn)
         replies = process.link.stream(
-            request.body, header_bytes, self.key, request.deadline, turn, received_at, request.text_until
+            request.body,
+            header_bytes,
+            request.routing.model.key,
+            request.deadline,
+            turn,
+            received_at,
+            request.text_until,
         )
         try:
             async with aclosing(replies):
@@ -365,6 +397,9 @@ class CodeWorkerPool:
         if not process.held:
             process.calls.end()
         used_us = round((monotonic_s() - held.taken_at) * 1e6)
+        if process.surplus and not held.is_removed:
+            process.surplus -= 1
+            held.is_removed = True
         self._places.give_back(turn, process, is_removed=held.is_removed, used_us=used_us)
         if held.server is not None:
             held.server.give_back(turn, None, used_us=used_us)
@@ -389,32 +424,39 @@ class CodeModels:
         self._new_admission = admission
         self.processes: dict[int, CodeProcess] = {}
         self.pools: dict[bytes, CodeWorkerPool] = {}
-        """By key of the model version."""
+        """By key of the model version, adapters included."""
         self._servers: MutableMapping[str, ServerSlots] = WeakValueDictionary()
+
+    @property
+    def own_pools(self) -> dict[bytes, CodeWorkerPool]:
+        """Each pool once, under the key of its own model."""
+        return {key: pool for key, pool in self.pools.items() if key == pool.key}
 
     @property
     def in_flight(self) -> int:
         """Requests that processes have or that wait for one."""
-        return sum(pool.admission.in_flight for pool in self.pools.values())
+        return sum(pool.admission.in_flight for pool in self.own_pools.values())
 
     def attach(self, process: CodeProcess) -> None:
         """Connect a new process, which loads its model first."""
         self.processes[process.link.index] = process
 
-    def hold(self, index: int, models: frozenset[bytes], server_group: str = "", places: int = 0) -> None:
+    def hold(
+        self, index: int, models: frozenset[bytes], server_group: str = "", places: int = 0, slots: int | None = None
+    ) -> None:
         """Set the models that a process has loaded: one, or none if it gets no more requests."""
         process = self.processes[index]
-        for key, pool in self.pools.items():
-            if key not in models:
+        for pool in self.own_pools.values():
+            if pool.key not in models:
                 pool.retire(process)
         for key in models:
             process.calls.end()
             self._pool(key).limit(server_group, places)
-            self._pool(key).add(process)
+            self._pool(key).add(process, slots)
 
     def set_movable(self, keys: set[bytes]) -> None:
         """Let requests wait for the processes of these models."""
-        for key in keys | self.pools.keys():
+        for key in keys | self.own_pools.keys():
             self._pool(key).set_movable(is_movable=key in keys)
 
     def _pool(self, key: bytes) -> CodeWorkerPool:
@@ -431,10 +473,15 @@ class CodeModels:
     def follow(self, local: Mapping[bytes, LocalModel]) -> None:
         """Take what the view says about the models that this site is to serve, and forget all others."""
         for key, pool in tuple(self.pools.items()):
-            if (model := local.get(key)) is not None:
-                pool.describe(model)
-            elif not pool.is_up:
+            model = local.get(key)
+            if key != pool.key or (model is None and not pool.is_up):
                 del self.pools[key]
+            elif model is not None:
+                pool.describe(model)
+        for key, model in local.items():
+            if (base := self.pools.get(model.base_key)) is not None:
+                self.pools[key] = base
+                base.admission.seed(key, model.service_us)
 
     def __contains__(self, index: int) -> bool:
         """Whether the worker runs code."""

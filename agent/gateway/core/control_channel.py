@@ -296,7 +296,9 @@ class ControlChannel:
                 case AttachWorker():
                     self._attach(message, descriptors)
                 case WorkerHolds():
-                    state.hold(message.index, frozenset(message.models), message.server_group, message.places)
+                    state.hold(
+                        message.index, frozenset(message.models), message.server_group, message.places, message.slots
+                    )
                 case MovableModels():
                     state.set_movable(dict(message.models))
                 case DetachWorker():
@@ -667,7 +669,7 @@ class ControlChannel:
             peers=state.peers_known(now_s),
             pairs=state.site_latency.pairs_known(now_s),
             in_flight_code=state.code.in_flight,
-            own_queues=tuple(state.code.pools),
+            own_queues=tuple(state.code.own_pools),
             counted=tuple(self._counts_for_rollouts())[:KNOWN_MAX],
             token_times=tuple((key, *times) for key, times in state.token_times.items()),
             texts=tuple(state.texts.values()),

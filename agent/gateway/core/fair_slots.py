@@ -8,7 +8,6 @@ free.
 """
 
 import asyncio
-import contextlib
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
@@ -121,11 +120,14 @@ class FairSlots(Generic[Place]):
         self._free.append(place)
         self._assign()
 
-    def remove(self, place: Place) -> None:
-        """Remove a place. A request that holds it still gives it back."""
-        with contextlib.suppress(ValueError):
-            self._free.remove(place)
+    def remove(self, place: Place) -> bool:
+        """Remove a place, and return whether it was free. A request that holds it still gives it back."""
         self._resize(-1)
+        try:
+            self._free.remove(place)
+        except ValueError:
+            return False
+        return True
 
     def fail(self, error: Callable[[], Exception]) -> None:
         """Fail all requests that wait."""

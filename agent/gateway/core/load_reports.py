@@ -15,6 +15,8 @@ LOAD_HEADER = "Atoll-Load"
 """Requests that the model workers have or that wait for them, per slot."""
 WAIT_HEADER = "Atoll-Wait-Ms"
 """Expected wait for the requested model, if it has a queue of its own."""
+ADAPTER_LOAD_HEADER = "Atoll-Adapter-Load-Ms"
+"""For an adapter: the time to load one of the same base into the engine; 0 if all of them are loaded."""
 RUN_HEADER = "Atoll-Run"
 """The request's run time in microseconds, how many requests run at once, and ``RunTimes.report``."""
 _RUN = re.compile(r"(\d{1,12});([1-9]\d{0,5});([^;]+)", re.ASCII)
@@ -31,8 +33,11 @@ def load_headers(state: SiteState, model: str, version: str) -> dict[str, str]:
     """Return the headers of an answer to another site; ``version`` is empty if it has asked for none."""
     slots = state.slots
     headers = {LOAD_HEADER: f"{state.admission.in_flight / slots if slots else 0:.3f}"}
-    if state.code.pools and version and (pool := state.code.pools.get(model_key(model, version))) is not None:
+    if state.code.pools and version and (pool := state.code.pools.get(key := model_key(model, version))) is not None:
         headers[WAIT_HEADER] = str(pool.wait_us // 1000)
+        view = state.router.view
+        if (queue_key := view.queue_key(key)) != key:
+            headers[ADAPTER_LOAD_HEADER] = str(view.adapter_load_us(queue_key) // 1000)
     return headers
 
 
@@ -45,6 +50,8 @@ def note_load(state: SiteState, site: SiteId, answer: PeerResponse, in_flight: i
         state.site_latency.load_reported(site, load, in_flight, answer.begun_at)
     if key and (wait_ms := _amount(answer, WAIT_HEADER)) is not None:
         state.site_latency.wait_reported(site, key, wait_ms, answer.begun_at)
+    if key and (load_ms := _amount(answer, ADAPTER_LOAD_HEADER)) is not None:
+        state.router.adapters.reported(state.router.view.queue_key(key), site, round(1000 * load_ms), answer.begun_at)
 
 
 def note_run(state: SiteState, candidate: Eligibility, key: bytes, answer: PeerResponse) -> float | None:

@@ -152,7 +152,7 @@ class SiteState:
         self._update_queues()
 
     def _update_queues(self) -> None:
-        for admission in (self.admission, *(pool.admission for pool in self.code.pools.values())):
+        for admission in (self.admission, *(pool.admission for pool in self.code.own_pools.values())):
             admission.queue_max_s = self.limits.queue_max_s
             admission.follow_tenants()
 
@@ -289,11 +289,11 @@ class SiteState:
         for key, requests in self.admission.take_demand().items():
             holders = [link for link in self.workers.values() if key in link.models]
             found.append((key, requests, requests > 0 and sum(link.busy - link.runners for link in holders) > 0))
-        for key, pool in self.code.pools.items():
-            found += [
-                (key, requests, requests >= max(2, pool.runners - pool.runners // RESERVED_PART))
-                for requests in pool.admission.take_demand().values()
-            ]
+        for key, pool in self.code.own_pools.items():
+            if by_model := pool.admission.take_demand():
+                requests = sum(by_model.values())
+                found.append((key, requests, requests >= max(2, pool.runners - pool.runners // RESERVED_PART)))
+                found += [(adapter, count, False) for adapter, count in by_model.items() if adapter != key]
         return tuple(found)
 
     def has_own_queue(self, model: KnownModel | None) -> bool:
@@ -307,7 +307,7 @@ class SiteState:
         In a small cluster, they include the wait of models with code.
         """
         times_us = self.admission.known_services(monotonic_s())
-        for key, pool in self.code.pools.items():
+        for key, pool in self.code.own_pools.items():
             if (run_us := pool.run_us) is not None:
                 times_us[key] = run_us + (pool.wait_us if self._is_wait_gossiped else 0)
         return times_us
@@ -315,7 +315,7 @@ class SiteState:
     @property
     def own_waits_us(self) -> tuple[tuple[bytes, int], ...]:
         """The expected waits that ``answer_us`` leaves out, by model."""
-        pools = {} if self._is_wait_gossiped else self.code.pools
+        pools = {} if self._is_wait_gossiped else self.code.own_pools
         return tuple((key, pool.wait_us) for key, pool in pools.items() if pool.wait_us)
 
     @property
@@ -330,7 +330,7 @@ class SiteState:
     def token_times(self) -> dict[bytes, tuple[int, int]]:
         """Times of this site's language models for a token of the prompt and one of the answer, microseconds."""
         found = {}
-        for key, pool in self.code.pools.items():
+        for key, pool in self.code.own_pools.items():
             if (times := pool.token_times) is not None:
                 found[key] = max(1, round(times.prompt_us)), max(1, round(times.answer_us))
         return found
@@ -414,10 +414,12 @@ class SiteState:
             for name, text, value in gauges
         )
 
-    def hold(self, index: int, models: frozenset[bytes], server_group: str = "", places: int = 0) -> None:
+    def hold(
+        self, index: int, models: frozenset[bytes], server_group: str = "", places: int = 0, slots: int | None = None
+    ) -> None:
         """Set the models that a worker has loaded; the rest as in ``WorkerHolds``."""
         if index in self.code:
-            self.code.hold(index, models, server_group, places)
+            self.code.hold(index, models, server_group, places, slots)
             self.code.follow(self.router.view.local)
         elif (link := self.workers.get(index)) is not None:
             link.models = models

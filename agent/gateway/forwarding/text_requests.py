@@ -16,6 +16,8 @@ class Text(NamedTuple):
     length: TextLength
     beginnings: list[PromptPrefix]
     """Of its prompt."""
+    adapter: bytes = b""
+    """The key of its model, if that is an adapter."""
 
 
 class TextRouting:

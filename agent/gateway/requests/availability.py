@@ -12,6 +12,7 @@ from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy
+from agent.foundation.ids import SiteId
 from agent.gateway.core.shared_state import SiteState
 from agent.logic.routing.decisions.replicas import (
     UNREADY_S,
@@ -45,7 +46,11 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
     """Return whether the router has a site for the request that is not known to fail it."""
     key = routing.model.key
     is_failing = state.health.detection.is_failing
-    if not state.eligibility(routing).removed and not is_failing((state.view.site, key), now_s, application):
+
+    def fails_at(site: SiteId) -> bool:
+        return is_failing((site, key), now_s, application) or state.site_latency.engine_rest_s(site, key, now_s) > 0
+
+    if not state.eligibility(routing).removed and not fails_at(state.view.site):
         return True
     if routing.model.follows_demand and not has_replica(state, routing, now_s):
         if may_be_loaded(state, routing):
@@ -59,7 +64,7 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
         if candidate.remote is not None
         and not state.checks.obstacle(candidate.remote)
         and not is_failing((candidate.site, WHOLE_SITE), now_s)
-        and not is_failing((candidate.site, key), now_s, application)
+        and not fails_at(candidate.site)
     ]
     for remote in usable[:WATCHED_SITES]:  # or a site without requests would not notice that it is cut off
         state.checks.rely_on(remote, now_s)

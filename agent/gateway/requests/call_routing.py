@@ -14,7 +14,7 @@ def routing_of_call(
     name, _, version = model.partition(":")
     view = state.view
     known = resolve(view, name, version or None)
-    policies = applicable_policies(view.policies, view.groups, name, origin)
+    policies = applicable_policies(view.policies, view.groups, name, origin, view.list_bases(name))
     routing = RoutingRequest(known, residency, bounds=policy_labels(policies), origin=origin, stays_here=stays_here)
     if name in view.on_trial and name not in view.stand_ins and not version and is_data:
         routing = state.router.with_version_on_trial(routing, monotonic_s())

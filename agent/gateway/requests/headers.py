@@ -129,7 +129,7 @@ def _find_routing(
         origin = RequestOrigin("" if remote is None else remote.jurisdiction, account or None)
     bounds: tuple[PolicyLabel, ...] = ()
     if view.policies:
-        policies = applicable_policies(view.policies, view.groups, name, origin)
+        policies = applicable_policies(view.policies, view.groups, name, origin, view.list_bases(name))
         if is_data:
             require_label(policies, residency)
         bounds = policy_labels(policies)

@@ -15,11 +15,12 @@ from agent.logic.identity.claims import Claims
 from agent.wire.capability_levels import OWN_LEVEL
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.documents.kinds import capability_for_version
+from agent.wire.engines import ENGINES
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.model_inventory import handover_key
+from agent.wire.model_kinds import FOLDER_KINDS
 from agent.wire.residency_matching import Group, is_within
 
-NO_LLAMA_SERVER = "it has no llama-server, and forwards requests"
 LACKS_PACKAGES = "this site lacks the packages"
 SEARCHED_MAX = 32
 """A shorter list is searched as quickly as a set."""
@@ -57,9 +58,17 @@ class SiteResources(Struct):
     """Unused power of its supply, smoothed (``hardware/free_power.py``); None = unknown."""
     upstreams: frozenset[str] = frozenset()
     """Names of the model servers that the operator has set."""
-    has_llama_server: bool = False
+    engines: frozenset[str] = frozenset()
+    """Names of the engines that are installed."""
     missing_packages: tuple[tuple[str, str], ...] = ()
     """Those of ``MODEL_PACKAGES`` that are not installed, each with how to install it here."""
+
+    def has_gpus_for(self, version: ModelVersion) -> bool:
+        """Whether an engine would keep a version's weights on GPUs here, and none in the host's memory."""
+        return self.accelerators > 0 and version.kind.engine in FOLDER_KINDS
+
+    engines_without_adapters: frozenset[str] = frozenset()
+    """Those of ``engines`` for which the operator has switched adapters off."""
 
 
 class PlacementCandidate(Struct):
@@ -177,7 +186,7 @@ def why_not_here(
     """Return why this site may not have a copy; empty if it may."""
     return (
         _why_not_selected(deployment, place, groups)
-        or _why_outside(model, place, groups)
+        or why_outside(model, place.jurisdiction, groups)
         or _lacking(deployment, model, abilities)
     )
 
@@ -192,12 +201,14 @@ def _evaluate(
     groups: Sequence[Group],
 ) -> Placement:
     model = catalog.model(deployment.model, deployment.version)
+    if model is not None and model.kind.is_adapter:
+        deployment = deployment.without_replicas()
     holding = copies(deployment.model) if deployment.replicas_max else ()
     reason = _why_not_selected(deployment, me.place, groups)
     if model is None:
         reason = reason or f"version {deployment.version} of {deployment.model} is not in the catalog"
         return Placement(deployment, None, reason)
-    if reason := reason or _why_outside(model, me.place, groups):
+    if reason := reason or why_outside(model, me.place.jurisdiction, groups):
         return Placement(deployment, None, reason, tuple(site for site in holding if site != me.site))
 
     lacking = _lacking(deployment, model, abilities)
@@ -233,10 +244,11 @@ def _place_replicas(
     return Placement(deployment, None, reason, chosen, lacking)
 
 
-def _why_outside(model: ModelVersion, place: SiteProperties, groups: Sequence[Group]) -> str:
-    if is_within(place.jurisdiction, model.residency, groups):
+def why_outside(model: ModelVersion, jurisdiction: str, groups: Sequence[Group]) -> str:
+    """Return why a version's residency excludes a site in this jurisdiction; empty if it does not."""
+    if is_within(jurisdiction, model.residency, groups):
         return ""
-    return f"its residency is {', '.join(model.residency)}; this site is in {place.jurisdiction}"
+    return f"its residency is {', '.join(model.residency)}; this site is in {jurisdiction}"
 
 
 def chosen_among(
@@ -262,9 +274,14 @@ def lacking_software(model: ModelVersion, abilities: SiteResources) -> str:
     """Return which server or package the model needs and this site lacks; empty if none."""
     if model.kind.needs_upstream and model.upstream_name not in abilities.upstreams:
         return f"this site has no [upstreams.{model.upstream_name}]"
-    if model.kind.needs_llama_server and not abilities.has_llama_server:
-        return NO_LLAMA_SERVER
+    if model.kind.engine and model.kind.engine not in abilities.engines:
+        return describe_lacking_engine(model.kind.engine)
     return lacking_packages(model, abilities)
+
+
+def describe_lacking_engine(engine: str) -> str:
+    """Return the reason of a site that does not have this engine."""
+    return f"it has no {ENGINES[engine].label}, and forwards requests"
 
 
 def lacking_packages(model: ModelVersion, abilities: SiteResources) -> str:

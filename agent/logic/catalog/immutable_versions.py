@@ -78,6 +78,12 @@ def require_same_content(bodies: Iterable[Body], known: Mapping[tuple[str, str],
         present = known.get((body.name, body.version))
         if present is not None and present.blobs != body.blobs:
             raise content_differs(body.name, body.version, [v for n, v in known if n == body.name])
+        if present is not None and present.base and body.base not in ("", present.base):  # 0.5 drops the field
+            raise Refused(
+                f"{body.name}:{body.version} is an adapter of {present.base}",
+                why="the base of a version never changes",
+                mend=f"push the adapter with --base {body.base}, which makes a new version",
+            )
 
 
 def content_differs(name: str, version: str, taken: Collection[str]) -> Refused:

@@ -10,7 +10,7 @@ from pathlib import PurePosixPath
 
 from agent.logic.catalog.document_lifetime import is_withdrawn, withdrawn
 from agent.logic.catalog.toml_format import write
-from agent.wire.catalog_documents import Body, Deployment, FleetSettings, Key
+from agent.wire.catalog_documents import Body, Deployment, FleetSettings, Key, ModelVersion
 from agent.wire.documents.applied_file import FILE, HASH_BYTES, AppliedEntry, AppliedFile, key_hash, text_hash
 from agent.wire.documents.kinds import key_of
 from agent.wire.documents.stream import Stream
@@ -121,6 +121,8 @@ def _versions_in_use(catalog: Entries) -> dict[Key, str]:
             versions = [f"{body.model}:{version}" for version in (body.version, previous)]
         for version in versions:
             found[Key("model", version)] = f"{key.kind} {key.name} needs it"
+            if isinstance(model := catalog.get(Key("model", version)), ModelVersion) and model.base:
+                found[Key("model", model.base)] = f"it is the base of the adapter {version}"
     return found
 
 

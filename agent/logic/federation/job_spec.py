@@ -64,6 +64,7 @@ from agent.wire.catalog_documents import (
     Repeat,
     RobustRule,
 )
+from agent.wire.model_kinds import ADAPTER
 
 OUTER_RATES = {"adam": 0.02, "yogi": 0.02}
 """Default of ``outer_rate`` where it is not 1.
@@ -87,6 +88,9 @@ _IS_JOB_NAME = Matches(
 )
 """A job's id appends 9 characters, and its published model's version must stay a name."""
 _IS_MODEL = Matches(re.compile(f"(?:{MODEL.pattern})?"), "it must be letters, digits and . _ - (at most 64)")
+_IS_VERSION = Matches(
+    re.compile(f"(?:{MODEL.pattern}(?::{MODEL.pattern})?)?"), "it must be NAME or NAME:VERSION of a published model"
+)
 _IS_JURISDICTION = Matches(JURISDICTION, "it must be a jurisdiction, such as DE")
 _IS_REGION = Matches(re.compile(rf"\*|{MODEL.pattern}"), 'it must be a region such as north, or "*"')
 
@@ -200,8 +204,10 @@ class JobSpec:
     """Sites that are drawn at random for each round, of those that can train; 0 = all."""
     publish: Annotated[str, _IS_MODEL] = ""
     """Name under which the exported model is published; empty = do not publish."""
-    publish_as: Literal["", "language", "pipeline"] = ""
+    publish_as: Literal["", "language", "pipeline", "adapter"] = ""
     """The kind of that model; empty = ONNX. ``atoll job submit`` finds it out."""
+    publish_base: Annotated[str, _IS_VERSION] = ""
+    """Publish only the LoRA adapter, for this published model. For the agent, it has the version too."""
     publish_if_worse: bool = False
     """Publish the model even if it is clearly worse than its start, or seems to be noise."""
     inherit: bool = True
@@ -443,6 +449,7 @@ def parse_job_spec(
     raw = {**(chosen.defaults if chosen else {}), **raw, **privacy.replaced_keys(raw)}
     if "repeat" in raw:  # waiting for data is what it is for
         raw = {"begin_within_days": DAYS_MAX, **raw}
+    raw = _with_adapter_kind(raw)
     spec, problems = read_table(keys, JobSpec, raw)
     problems += [*of_recipe, *of_splitting, *problems_of_code(raw, chosen.keys_of_code if chosen else None)]
     for recipe in recipes.values():
@@ -467,6 +474,10 @@ def parse_job_spec(
     return replace(
         spec, residency=_unique(spec.residency), deploy_sites=_unique(spec.deploy_sites), regions=_unique(spec.regions)
     )
+
+
+def _with_adapter_kind(raw: Mapping[str, Any]) -> Mapping[str, Any]:
+    return {"publish_as": ADAPTER.name, **raw} if raw.get("publish_base") else raw
 
 
 def _unique(names: tuple[str, ...]) -> tuple[str, ...]:
@@ -522,6 +533,22 @@ def _problems_of_evaluation(raw: Mapping[str, Any]) -> Iterator[Problem]:
         yield Problem(("publish",), f"publish {text}")
 
 
+def _problems_of_adapter(raw: Mapping[str, Any]) -> Iterator[Problem]:
+    key = "publish_base"
+    if not raw.get(key):
+        if raw.get("publish_as") == ADAPTER.name:
+            yield Problem(("publish_as",), f"publish_as needs {key}, the published model that the adapter is for")
+        return
+    if not raw.get("publish"):
+        yield Problem((key,), f"{key} does nothing without publish, the name of the adapter")
+    elif raw["publish"] == str(raw[key]).partition(":")[0]:
+        yield Problem((key,), f"{key} is the model that the job would replace; give the adapter another name")
+    if not (raw.get("code") and raw.get("base")):
+        yield Problem((key,), f'{key} is for jobs that train a LoRA adapter on a base, such as recipe = "causal-lm"')
+    elif raw["publish_as"] != ADAPTER.name:
+        yield Problem(("publish_as",), f"publish_as does not go with {key}; remove one of them")
+
+
 def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Problems of keys that do not fit together."""
     if raw.get("outer", "none") == "none" and (idle := sorted(raw.keys() & _OF_OUTER)):
@@ -533,6 +560,7 @@ def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
         yield Problem(("local_rounds_max",), text)
     yield from _problems_of_sampling(raw)
     yield from _problems_of_evaluation(raw)
+    yield from _problems_of_adapter(raw)
     if raw.get("correction", "none") != "none":
         for key in ("regions", "staleness_max"):
             if raw.get(key):

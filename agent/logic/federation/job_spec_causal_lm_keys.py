@@ -68,7 +68,7 @@ def causal_lm_keys(raw: RawKeys) -> dict[str, Any]:
     keys = {"learning_rate": rate, "outer": "nesterov", "best": "-loss", **raw}
     if keys["outer"] == "nesterov":
         keys.setdefault("outer_rate", NESTEROV_RATE)
-    if keys.get("publish"):
+    if keys.get("publish") and not keys.get("publish_base"):
         keys["publish_as"] = "language"
     keys.pop(TABLE, None)
     return keys | {
@@ -87,6 +87,9 @@ def problems_of_causal_lm(raw: RawKeys) -> Iterator[Problem]:
         yield Problem(("best",), 'best must be "-loss" or "-perplexity": the recipe has no other metric')
     table, problems = _read(raw)
     yield from problems
+    if table is not None and raw.get("publish_base") and not table.lora_rank:
+        text = f"publish_base needs an adapter, and the job trains all weights; set lora_rank = 16 under [{TABLE}]"
+        yield Problem(("publish_base",), text)
     if table is not None:
         yield from (Problem((TABLE, key), f"{TABLE}.{key} {text}") for key, text in _find_misfits(table, raw))
 

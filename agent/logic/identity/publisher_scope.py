@@ -80,6 +80,8 @@ def check_scope(holder: KeyHolder, body: Body) -> None:
     match body:
         case ModelVersion() if body.kind.needs_upstream:
             check_upstream(publisher, body.upstream_name)
+        case ModelVersion() if body.base:
+            check_base(publisher, body.base)
         case Deployment():
             check_place(publisher, body)
         case Job():
@@ -106,6 +108,8 @@ def _check_job(holder: KeyHolder, job: Job) -> None:
         raise out_of_scope(publisher, f"change the job {job.id}, which another key has submitted")
     if job.publish:
         check_result_place(publisher, deployment_of(job))
+    if job.publish_base:
+        check_base(publisher, job.publish_base)
 
 
 def check_result_place(publisher: Publisher, deployment: Deployment) -> None:
@@ -141,6 +145,12 @@ def check_upstream(publisher: Publisher, upstream: str) -> None:
         raise out_of_scope(publisher, f"publish models of the upstream {upstream}", "--upstreams")
 
 
+def check_base(publisher: Publisher, base: str) -> None:
+    """Raise ``Refused`` unless the publisher may use an adapter's base, which answers all of the adapter's requests."""
+    if not may_build_on(publisher, name := base.partition(":")[0]):
+        raise out_of_scope(publisher, f"publish an adapter of {name}", "--uses")
+
+
 def check_model(publisher: Publisher, name: str) -> None:
     """Raise ``Refused`` unless the model is among the publisher's own."""
     if not may_use_model(publisher, name):
@@ -173,7 +183,7 @@ def may_apply_file(publisher: Publisher, name: str) -> bool:
 
 
 def may_build_on(publisher: Publisher, name: str) -> bool:
-    """Whether the publisher's models may call this model, fall back to it, or share its files."""
+    """Whether the publisher's models may call this model, fall back to it, adapt it, or share its files."""
     return matches(name, (*publisher.models, *publisher.uses))
 
 

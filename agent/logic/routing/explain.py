@@ -128,18 +128,18 @@ def explain(
     known = resolve(view, model, version)
     label = parse_residency(",".join(residency)) if residency else ()
     origin = RequestOrigin(view.jurisdiction, application)
-    policies = applicable_policies(view.policies, view.groups, known.name, origin)
+    policies = applicable_policies(view.policies, view.groups, known.name, origin, view.list_bases(known.name))
     require_label(policies, label)
     bounds = policy_labels(policies) + application_labels(entry)
     obstacles = {peer.site: peer.obstacle for peer in peers}
     text = _text(known, texts)
     request = RoutingRequest(known, label, bounds=bounds, text=text)
-    if known.key in own_queues:
-        is_worker_up, local_wait_ms = True, dict(own_waits).get(known.key, 0) / 1000
+    if known.queue_key in own_queues:
+        is_worker_up, local_wait_ms = True, dict(own_waits).get(known.queue_key, 0) / 1000
     sites = evaluate_sites(view, request, is_worker_up=is_worker_up, obstacles=obstacles)
     is_out_of_reach = not any(site.is_better_than_stand_in for site in sites)
     if version is None and (stand_in := view.stand_in(model)) and is_out_of_reach:
-        known, is_worker_up = stand_in, is_worker_up or stand_in.key in own_queues
+        known, is_worker_up = stand_in, is_worker_up or stand_in.queue_key in own_queues
         request = RoutingRequest(known, label, bounds=bounds, text=text)
         sites = evaluate_sites(view, request, is_worker_up=is_worker_up, obstacles=obstacles)
     peer_states = _peer_states(known, peers, failing)
@@ -178,7 +178,7 @@ def _peer_states(
 def _loads_by_site(model: KnownModel, loads: Sequence[PeerLoad]) -> dict[SiteId, PeerLoad]:
     """Return the load of the model at each site, or else that of the whole site."""
     of_sites = {load.site: load for load in loads if not load.key}
-    of_model = {load.site: load for load in loads if load.key == model.key}
+    of_model = {load.site: load for load in loads if load.key == model.queue_key}
     return of_sites | of_model
 
 
@@ -206,7 +206,9 @@ def _text(model: KnownModel, texts: Sequence[LastTextRequest]) -> TextLength | N
     if not model.kind.takes_text:
         return None
     last = next((text for text in texts if text.key == model.key), None)
-    return TextLength() if last is None else TextLength(last.prompt, last.answer, dict(last.known))
+    if last is None:
+        return TextLength()
+    return TextLength(last.prompt, last.answer, dict(last.known), last.load_us, frozenset(last.loaded))
 
 
 def _with_best_for_text(found: Sequence[SiteExplanation]) -> list[SiteExplanation]:

@@ -41,10 +41,11 @@ class RequestOrigin:
 
 
 def applicable_policies(
-    policies: Iterable[Policy], groups: Sequence[Group], model: str, origin: RequestOrigin
+    policies: Iterable[Policy], groups: Sequence[Group], model: str, origin: RequestOrigin, bases: Iterable[str] = ()
 ) -> tuple[Policy, ...]:
-    """Return the policies that apply to a request for ``model``."""
-    return tuple(policy for policy in policies if _applies(policy, groups, model, origin))
+    """Return the policies that apply to a request for ``model``; an adapter also has those of its ``bases``."""
+    names = (model, *bases)
+    return tuple(policy for policy in policies if any(_applies(policy, groups, name, origin) for name in names))
 
 
 def policy_labels(policies: Iterable[Policy]) -> tuple[PolicyLabel, ...]:

@@ -39,7 +39,7 @@ class EntryRules(Struct):
         labels = list(self.labels)
         for place in (view.jurisdiction, jurisdiction):
             origin = RequestOrigin(place, self.application)
-            policies = applicable_policies(view.policies, view.groups, self.model, origin)
+            policies = applicable_policies(view.policies, view.groups, self.model, origin, view.list_bases(self.model))
             labels += (bound.label for bound in policy_labels(policies))
         return all(is_within(jurisdiction, label, view.groups) for label in labels)
 

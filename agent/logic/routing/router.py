@@ -17,6 +17,7 @@ from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.logic.routing.explain import REMOVED_IN_TEXT_MAX, no_site_error
 from agent.logic.routing.health_check_schedule import HealthCheckSchedule
+from agent.logic.routing.loaded_adapters import LoadedAdapters
 from agent.logic.routing.policy_residency_labels import PolicyLabel
 from agent.logic.routing.remote_run_times import SITES_MAX, RemoteRunTimes
 from agent.logic.routing.score import Prediction
@@ -35,7 +36,7 @@ from agent.logic.routing.site_index import SiteIndex
 from agent.logic.routing.site_selection import FEW, SiteLatency
 from agent.logic.routing.view import View
 from agent.logic.routing.wait_poll_schedule import POLLED, WaitPollSchedule
-from agent.wire.gateway_control_messages import GOSSIPED_LOAD_SITES_MAX, RemoteSite, ViewChange
+from agent.wire.gateway_control_messages import GOSSIPED_LOAD_SITES_MAX, KnownModel, RemoteSite, ViewChange
 
 CACHED_MAX: Final = 256
 """Labels and rankings that are kept; callers may invent labels, and a ranking takes only tens of microseconds."""
@@ -84,7 +85,8 @@ class Router:
     def __init__(self, rng: Rng) -> None:
         """Start with an empty view."""
         self.view = View(ViewChange(SiteId(bytes(32)), "", "", is_draining=False))
-        self.latency = SiteLatency(rng)
+        self.latency = SiteLatency(rng, self.view.queue_key)
+        self.adapters = LoadedAdapters()
         self.checks = HealthCheckSchedule(self.view.sites, rng, self._is_expected)
         self.polls = WaitPollSchedule()
         self.run_times: dict[bytes, RemoteRunTimes] = {}
@@ -157,8 +159,8 @@ class Router:
         ``in_flight``: unanswered requests from here, by site. ``size``: the request's size class, if it has one.
         ``application`` and ``is_retry``: see ``SiteLatency.order``.
         """
-        # Sites that have read a part of the prompt or have answered quickest may be the best, whatever their rank.
-        familiar = [] if request.text is None else list(self._evaluated(request, request.text.known))
+        # Sites that have read a part of the prompt, have the adapter or were quickest may be the best at any rank.
+        familiar = [] if request.text is None else list(self._evaluated(request, request.text.list_familiar()))
         times = self.run_times.get(request.model.key) if request.text is None else None
         if times is not None and times.quickest_site is not None and len(self.view.sites) > FEW:
             familiar += self._evaluated(request, [times.quickest_site])
@@ -214,9 +216,10 @@ class Router:
         """Note that a request leaves for the first of its candidates."""
         if request.text is None or len(self.view.sites) < GOSSIPED_LOAD_SITES_MAX:
             return
+        polled = self.view.known.get(request.model.queue_key, request.model)
         for eligibility in islice(candidates, POLLED):
             if eligibility.remote is not None and not (eligibility.remote.is_metered or eligibility.remote.needs_relay):
-                self.polls.want(eligibility.site, request.model, now_s)
+                self.polls.want(eligibility.site, polled, now_s)
 
     def can_answer(self, request: RoutingRequest, now_s: float) -> bool:
         """Whether any other site may answer."""
@@ -337,11 +340,19 @@ class Router:
             if request.spares_metered:
                 among &= ~metered
             groups = ~suspect & ~metered, suspect & ~metered, ~suspect & metered, suspect & metered
-            sites: Iterator[RemoteSite] = chain(*(self._index.quickest(key, among & group) for group in groups))
+            sites: Iterator[RemoteSite] = chain(*(self._quickest(request.model, among & group) for group in groups))
             if needs_drained:
                 sites = filter(None, (as_last_holder(remote, key) for remote in sites))
             found = self._rankings[name] = _Ranking(sites, request)
         return found
+
+    def _quickest(self, model: KnownModel, among: int) -> Iterator[RemoteSite]:
+        """An adapter's own entries keep the time of its first run, so its base's decide."""
+        index = self._index
+        with_base = index.serving(model.key) & index.serving(model.base_key) if model.base_key else 0
+        if with_base:
+            yield from index.quickest(model.base_key, among & with_base)
+        yield from index.quickest(model.key, among & ~with_base)
 
     def _has_only_drained_copies(self, request: RoutingRequest, allowed: int) -> bool:
         index = self._index
@@ -365,4 +376,4 @@ def _labels(request: RoutingRequest) -> _Labels:
 def _with_text(site: Eligibility, request: RoutingRequest) -> Eligibility:
     if request.text is None or site.remote is None:
         return site
-    return site.with_text(request.text, site.remote.served(request.model.key))
+    return site.with_text(request.text, site.remote.times_of(request.model))

@@ -11,9 +11,9 @@ from agent.foundation.read_only_dataclass import copy_with
 from agent.logic.routing.site_eligibility import Eligibility, Removal, RoutingRequest
 from agent.logic.routing.view import View
 from agent.logic.serving.token_authentication import LOCAL
-from agent.wire.gateway_control_messages import BEING_FETCHED, BEING_LOADED, BEING_READ, KnownModel
+from agent.wire.gateway_control_messages import BEING_FETCHED, BEING_LOADED, BEING_READ, WAITS_FOR_BASE, KnownModel
 
-_STAGES: Final = ("", BEING_FETCHED, BEING_READ, BEING_LOADED)
+_STAGES: Final = ("", BEING_FETCHED, BEING_READ, BEING_LOADED, WAITS_FOR_BASE)
 
 
 def show_reason(model: KnownModel, reason: str, *, may_read_site: bool) -> str:

@@ -260,6 +260,8 @@ def evaluate_local(view: View, request: RoutingRequest, *, is_worker_up: bool) -
             removed = Removal("temporary", f"model is not ready: {reason}")
         elif not is_worker_up:
             removed = Removal("temporary", "model worker is restarting")
+    if model is not None and model.base_key:
+        model = view.local.get(model.base_key, model)  # which has the times
     return Eligibility(
         site=view.site,
         name=view.name,
@@ -276,7 +278,7 @@ def evaluate_remote(view: View, request: RoutingRequest, remote: RemoteSite, obs
 
     ``obstacle``: why it cannot be called; empty if it can.
     """
-    served = remote.served(request.model.key)
+    served = remote.times_of(request.model)
     removed = _check_residency(view, remote.jurisdiction, request)
     if not removed:
         if remote.site in view.revoked:

@@ -15,7 +15,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.serving.admission import SERVICE_US_UNKNOWN
 from agent.wire.gateway_control_messages import RemoteSite
 from agent.wire.membership_records import INVENTORY_ENTRY_BYTES
-from agent.wire.model_inventory import KEY_BYTES, REFUSED, pace_of, service_us_of
+from agent.wire.model_inventory import KEY_BYTES, REFUSED, find_model, pace_of, service_us_of
 
 STEPS: Final = 4
 """Steps per factor of two (19 % each); sites in the same step count as equal."""
@@ -153,7 +153,8 @@ def _models(remote: RemoteSite | None) -> bytes:
         return b""
     packed = bytearray(remote.inventory)
     for served in remote.serving:
-        packed += served.key + bytes((pace_of(served),))
+        if find_model(remote.inventory, served.key) is None:
+            packed += served.key + bytes((pace_of(served),))
     paces = slice(KEY_BYTES, None, INVENTORY_ENTRY_BYTES)
     packed[paces] = packed[paces].translate(_STEP_OF_PACE)
     return bytes(packed)

@@ -24,7 +24,7 @@ Pure: time (monotonic seconds) and randomness are passed in.
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from operator import attrgetter
 from typing import Final, Literal
@@ -35,7 +35,7 @@ from agent.foundation.read_only_dataclass import read_only
 from agent.logic.routing.score import QUEUE_AT_FULL, REMEMBERED_S, Prediction, predict
 from agent.logic.routing.site_eligibility import Eligibility
 from agent.logic.serving.admission import SERVICE_US_UNKNOWN
-from agent.logic.serving.outlier_detection import OutlierDetection
+from agent.logic.serving.outlier_detection import Attempt, OutlierDetection
 from agent.wire.gateway_control_messages import KNOWN_MAX, PeerHealth, PeerLoad, PeerModelLateness
 
 FEW: Final = 5
@@ -212,10 +212,17 @@ def prefer_site_with_prefix(scored: list[tuple[Eligibility, Prediction]]) -> boo
 class SiteLatency:
     """Measurements of one sender; bounded."""
 
-    def __init__(self, rng: Rng) -> None:
+    def __init__(self, rng: Rng, queue_key: Callable[[bytes], bytes] = lambda key: key) -> None:
+        """``queue_key``: see ``KnownModel``."""
         self._rng = rng
+        self._queue_key = queue_key
         self._lateness: dict[tuple[SiteId, bytes], _Lateness] = {}
         self.health = OutlierDetection[Host]()
+        self.engines = OutlierDetection[Host]()
+        """The health of a base model together with its adapters, each of which counts as an application here.
+
+        So a failure concerns them all as soon as two of them have it, and a broken adapter only itself.
+        """
         self._busy_until: dict[SiteId, float] = {}
         self._loads: dict[tuple[SiteId, bytes], tuple[float, float]] = {}
         """``PeerLoad.amount`` by site and queue, and when it was heard."""
@@ -292,7 +299,7 @@ class SiteLatency:
         return predict_late(site, in_flight, found.late, found.weight(now_s), heard)
 
     def _heard(self, site: SiteId, key: bytes, now_s: float) -> PeerLoad | None:
-        for queue in (key, b""):
+        for queue in (self._queue_key(key), b""):
             if (found := self._loads.get((site, queue))) is not None:
                 return PeerLoad(site, queue, found[0], now_s - found[1])
         return None
@@ -340,12 +347,25 @@ class SiteLatency:
             self._busy_until.get(site, now_s) - now_s,
             self.health.rest_s((site, WHOLE_SITE), now_s),
             self.health.rest_s((site, key), now_s, application),
+            self.engine_rest_s(site, key, now_s),
         )
+
+    def engine_rest_s(self, site: SiteId, key: bytes, now_s: float) -> float:
+        """Return for how long a model is set aside at a site because others in the same engine fail."""
+        return self.engines.rest_s((site, self._queue_key(key)), now_s) if self.engines.troubled else 0.0
+
+    def is_at_work(self, attempt: Attempt[Host], now_s: float) -> bool:
+        """Whether the attempt's model, or another in the same engine, has answered since it got this request."""
+        site, key = attempt.host
+        at_engine = replace(attempt, host=(site, self._queue_key(key)))
+        return self.health.is_at_work(attempt, now_s) or self.engines.is_at_work(at_engine, now_s)
 
     def is_trusted(self, site: SiteId, now_s: float, key: bytes = WHOLE_SITE, application: str | None = None) -> bool:
         """Whether it has recovered from any failures, and no Retry-After is running."""
         health = self.health
         if health.troubled and (health.is_out((site, WHOLE_SITE)) or health.is_out((site, key), application)):
+            return False
+        if self.engines.troubled and self.engines.is_out((site, self._queue_key(key))):
             return False
         return now_s >= self._busy_until.get(site, now_s)
 
@@ -403,7 +423,7 @@ class SiteLatency:
 
     def wait_reported(self, site: SiteId, key: bytes, wait_ms: float, now_s: float) -> None:
         """Record the expected wait that an answer reports for a model with a queue of its own."""
-        self._heard_of((site, key), wait_ms, now_s)
+        self._heard_of((site, self._queue_key(key)), wait_ms, now_s)
 
     def _heard_of(self, queue: tuple[SiteId, bytes], amount: float, now_s: float) -> None:
         if (former := self._loads.get(queue)) is not None and former[1] > now_s:

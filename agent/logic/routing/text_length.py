@@ -41,10 +41,18 @@ class TextLength(Struct):
     """Likely length of the answer."""
     known: Mapping[SiteId, int] = field(default_factory=dict)
     """Tokens at the beginning of the prompt that a site has read before, so that it need not read them again."""
+    load_us: int = 0
+    """For an adapter: the time to load it, at any site that is not among ``loaded``."""
+    loaded: frozenset[SiteId] = frozenset()
 
     def run_us(self, times: TokenTimes, site: SiteId) -> int:
         """Return the run time that is expected at a site."""
-        return times.run_us(max(self.prompt - self.known.get(site, 0), 1), self.answer)
+        load_us = 0 if site in self.loaded else self.load_us
+        return load_us + times.run_us(max(self.prompt - self.known.get(site, 0), 1), self.answer)
+
+    def list_familiar(self) -> list[SiteId]:
+        """Return the sites at which the request would be quicker than others like it."""
+        return list(dict.fromkeys((*self.known, *sorted(self.loaded))))
 
     def is_known_to(self, site: SiteId) -> bool:
         """Whether a site has read at least half of the prompt before."""

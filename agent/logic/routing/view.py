@@ -26,6 +26,8 @@ class View:
         """The keys of the local models with ``is_stand_in``, by name."""
         self.previous_keys: dict[bytes, bytes] = {}
         """``previous_key`` of the local models that have one, by their own keys."""
+        self._load_times_us: dict[bytes, dict[bytes, int]] = {}
+        """The local adapters that are not in their engine's memory, by their base's key and their own."""
         self.on_trial: dict[str, KnownModel] = {}
         """The versions with ``is_on_trial``, by name."""
         self.sites: dict[SiteId, RemoteSite] = {}
@@ -64,6 +66,7 @@ class View:
             policies = {policy.name: policy for policy in (*self.policies, *change.policies)}
             names = sorted(policies.keys() - change.policies_gone)
             self.policies = tuple(policies[name] for name in names)
+        self._apply_load_times(change)
         for key in change.local_gone:
             self.local.pop(key, None)
         self.local.update((model.key, model) for model in change.local)
@@ -78,6 +81,28 @@ class View:
             self._readers.pop(digest, None)
         for label in change.blobs:
             self.set_label(label)
+
+    def _apply_load_times(self, change: ViewChange) -> None:
+        for key in (*change.local_gone, *(model.key for model in change.local)):
+            if (former := self.local.get(key)) is not None and former.load_us:
+                del self._load_times_us[former.base_key][key]
+                if not self._load_times_us[former.base_key]:
+                    del self._load_times_us[former.base_key]
+        for model in change.local:
+            if model.load_us:
+                self._load_times_us.setdefault(model.base_key, {})[model.key] = model.load_us
+
+    def adapter_load_us(self, base: bytes) -> int:
+        """Return the latest time to load an adapter of a version here; 0 if all are in memory."""
+        return next(reversed(self._load_times_us.get(base, {}).values()), 0)
+
+    def queue_key(self, key: bytes) -> bytes:
+        """Return ``KnownModel.queue_key`` of a version."""
+        return key if (model := self.known.get(key)) is None else model.queue_key
+
+    def list_bases(self, name: str) -> set[str]:
+        """Return the base models of an adapter's versions; none for other models."""
+        return {model.base_name for model in self.versions(name) if model.base_name}
 
     def _apply_known(self, models: Iterable[KnownModel], gone: Iterable[bytes]) -> None:
         changed: defaultdict[str, dict[str, KnownModel | None]] = defaultdict(dict)

@@ -9,6 +9,8 @@ from agent.logic.serving.model_signature import LANGUAGE, Signature, TensorSpec
 REQUEST, RESPONSE = "request", "response"
 UPSTREAM, SERVER_MODEL = "upstream", "server_model"
 """Keys of the notes that name the model server beside the site, and the model's name at that server."""
+ENGINE = "engine"
+"""Key of the note that names an engine on GPUs, which runs many requests at little cost for each."""
 BEFORE_REQUEST = b'{"inputs":[{"name":"request","datatype":"BYTES","shape":[1],"data":['
 AFTER_REQUEST = b"]}]}"
 """The body that the gateway makes of a request below ``/v1``, around its JSON as a string."""

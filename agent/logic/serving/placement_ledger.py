@@ -6,7 +6,18 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from agent.logic.serving.model_placement import OVERFLOW, OWN_PROCESS, DeviceState, ModelState, Move, Place, place
+from agent.logic.serving.engine_memory import CONTEXT_BYTES, describe_bytes, why_never_fits
+from agent.logic.serving.model_placement import (
+    OVERFLOW,
+    OWN_PROCESS,
+    DeviceState,
+    ModelState,
+    Move,
+    Place,
+    find_versions_in_the_way,
+    place,
+)
+from agent.wire.catalog_documents import GpuNeeds
 from agent.wire.worker_messages import MEMORY_RETURN_S, GpuReading
 
 RESERVE_SHARE: Final = 0.1
@@ -19,6 +30,12 @@ ASK_EVERY_S: Final = 10.0
 """While a model lacks room, workers return their spare memory this often. Their next runs must allocate it again."""
 GPU_BUSY_S, CPU_BUSY_S = 10, 2
 """A model gets more copies when its requests have waited this long. A GPU's memory is scarcer than the host's."""
+ENGINE_KEPT_S, ENGINE_KEPT_S_MAX = 300.0, 1800.0
+"""An idle engine keeps its GPUs from other models for as long as it has taken to load, within these limits."""
+FOREIGN_S: Final = 3600.0
+"""What other programs hold shows only while a GPU has no models. After this long, they may have ended."""
+CANNOT_OPEN: Final = "CUDA cannot open"
+"""In the reason of a model that waits for a GPU until somebody repairs the driver."""
 
 
 class Holding(NamedTuple):
@@ -35,6 +52,23 @@ class Holding(NamedTuple):
     """The site does not serve it now, so no request should wait for it."""
     added_bytes: int = 0
     """What a copy has taken for good since it was loaded."""
+    needs: GpuNeeds | None = None
+    """Set for a model in an engine."""
+
+    @property
+    def name(self) -> str:
+        """The model's name, without the version."""
+        return self.label.partition(":")[0]
+
+
+class NoRoom(NamedTuple):
+    """Why an engine does not get GPUs."""
+
+    reason: str
+    is_final: bool = False
+    """It would not fit even if they were empty."""
+    in_the_way: tuple[bytes, ...] = ()
+    """The other versions of its model, if it gets room as soon as they leave."""
 
 
 @dataclass(slots=True)
@@ -48,6 +82,7 @@ class _Model:
     waited_s: int = 0
     needed: int = 1
     needed_at: float = -math.inf
+    load_s: int = 0
 
 
 @dataclass(slots=True)
@@ -58,6 +93,8 @@ class _Device:
     short_until: float = -math.inf
     short_reserve_bytes: int = 0
     asked_at: float = -math.inf
+    foreign_bytes: int = 0
+    empty_at: float = -math.inf
 
 
 class PlacementLedger:
@@ -92,6 +129,10 @@ class PlacementLedger:
         """Since when each shared worker is down."""
         self._leaving: dict[tuple[bytes, Place], float] = {}
         """When each copy was dropped whose memory is not free yet."""
+        self._heirs: dict[str, float] = {}
+        """The models of which a version has just been unloaded, each with the end of its right to that room."""
+        self.without_driver: set[str] = set()
+        """The GPUs that CUDA cannot open yet."""
         self.warm: frozenset[str] = frozenset()
         self.hot: frozenset[str] = frozenset()
 
@@ -139,7 +180,7 @@ class PlacementLedger:
 
     def loaded(self, key: bytes, at: Place, gpu_bytes: int, *, is_on_gpu: bool) -> None:
         """Take what a load has shown."""
-        if self._has_gpus and at.device != OVERFLOW:
+        if self._has_gpus and at.device != OVERFLOW and not at.promise:
             model = self._models[key]
             model.is_off_gpu = not is_on_gpu
             model.lacked_bytes = 0
@@ -161,6 +202,17 @@ class PlacementLedger:
         """Note that the readings no longer include a dropped copy."""
         self._leaving.pop((key, at), None)
 
+    def version_left(self, name: str, now: float) -> None:
+        """Note that the site has unloaded a version. An engine with another version gets the room before others."""
+        self._heirs = {other: until for other, until in self._heirs.items() if now < until}
+        self._heirs[name] = now + CHANGE_S_MAX
+
+    def list_promised(self, holdings: Iterable[Holding]) -> set[str]:
+        """Return the GPUs of which engines have a share."""
+        places = [at for holding in holdings for at in (*holding.copies, *holding.loading)]
+        places += [at for _, at in self._leaving]
+        return {name for at in places if at.promise for name in at.devices}
+
     def used(self, keys: Iterable[bytes], now: float) -> None:
         """Note that these models have requests."""
         for key in keys:
@@ -174,6 +226,7 @@ class PlacementLedger:
             model = self._models[holding.key]
             copies = len(holding.copies)
             requests, is_waiting = demand.get(holding.key, (0, False))
+            model.load_s += bool(holding.loading)
             if is_waiting and not holding.loading:
                 model.waited_s += 1
             else:
@@ -195,6 +248,8 @@ class PlacementLedger:
 
     def size_bytes(self, holding: Holding) -> int:
         """Return what one copy takes of a device."""
+        if holding.needs:
+            return max(holding.needs.bytes, 1)
         model = self._models[holding.key]
         held_bytes = (model.measured_bytes or 0) + holding.added_bytes
         return 0 if model.is_off_gpu else max(holding.file_bytes, held_bytes, model.lacked_bytes)
@@ -216,7 +271,12 @@ class PlacementLedger:
             copies = [at for at in model.copies if at.device in room]
             if model.is_awaited and not model.is_loading and len(copies) < model.needed:
                 vacant = {at.device for at in model.places if at.device in room and at not in copies}
-                if all(room[name] < model.size_bytes for name in vacant):
+                if model.needs:  # one that wants its GPUs alone gains nothing
+                    share = model.needs.share
+                    sizes = {name: share * devices[name].total_bytes for name in vacant if share}
+                else:
+                    sizes = dict.fromkeys(vacant, model.size_bytes)
+                if sizes and all(room[name] < size for name, size in sizes.items()):
                     crowded |= vacant
         return [name for name in sorted(crowded) if now - self._devices[name].asked_at >= ASK_EVERY_S]
 
@@ -228,7 +288,57 @@ class PlacementLedger:
         for move in moves:
             if move.is_load and move.place.device != OVERFLOW:
                 self._devices[move.place.device].loading_since = now
+                self._models[move.key].load_s = 0
         return moves
+
+    def find_engines_without_room(self, holdings: Sequence[Holding], now: float) -> dict[bytes, NoRoom]:
+        """Return the engines that must be loaded now, and find no GPUs."""
+        waiting = [held for held in holdings if held.needs and held.places and not (held.copies or held.loading)]
+        if not waiting:
+            return {}
+        devices = self._device_states(holdings, now)
+        models = {holding.key: self._model_state(holding, 1, now) for holding in holdings}
+        starting = {self._workers[index] for index in self.expected_workers(now)}
+        largest = max(device.total_bytes for device in devices.values())
+        found = {}
+        for holding in waiting:
+            assert holding.needs is not None
+            gpus = [at.device for at in holding.places]
+            if not models[holding.key].is_awaited or any(not self._devices[gpu].reading for gpu in starting):
+                continue
+            # A GPU that does not work may come back.
+            if why := why_never_fits(holding.needs, [devices[gpu].total_bytes or largest for gpu in gpus]):
+                found[holding.key] = NoRoom(why, is_final=True)
+            elif not any(devices[gpu].is_changing for gpu in gpus):
+                versions = find_versions_in_the_way(devices, [*models.values()], models[holding.key])
+                if versions != ():
+                    holders = self._describe_holders(gpus, devices, holdings)
+                    found[holding.key] = NoRoom(f"it waits for room on the GPUs: {holders}", in_the_way=versions or ())
+        return found
+
+    def _describe_holders(
+        self, gpus: Sequence[str], devices: Mapping[str, DeviceState], holdings: Sequence[Holding]
+    ) -> str:
+        is_any_known = any(device.total_bytes for device in devices.values())
+        by_holder: defaultdict[str, list[str]] = defaultdict(list)
+        for holding in holdings:
+            taken = {name for at in (*holding.copies, *holding.loading) for name in at.devices}
+            if self.size_bytes(holding):
+                by_holder[f"{holding.label} has"] += [gpu for gpu in gpus if gpu in taken]
+        for gpu in gpus:
+            device = devices[gpu]
+            if device.is_closed:
+                by_holder["an engine is leaving"].append(gpu)
+            elif gpu in self.without_driver or (is_any_known and not device.total_bytes):
+                by_holder[CANNOT_OPEN].append(gpu)
+            elif device.is_hot:
+                by_holder["heat rules out"].append(gpu)
+            elif device.foreign_bytes > 2 * CONTEXT_BYTES:
+                # In whole GiB, or the reason would change with each reading.
+                size = describe_bytes(round(device.foreign_bytes / 2**30) << 30)
+                by_holder[f"other processes hold about {size} of"].append(gpu)
+        found = [f"{holder} GPU {','.join(names)}" for holder, names in by_holder.items() if names]
+        return "; ".join(found) or "other processes hold a part of their memory"
 
     def _model_state(self, holding: Holding, desired: int, now: float) -> ModelState:
         model = self._models[holding.key]
@@ -245,7 +355,17 @@ class PlacementLedger:
             now - model.used_at,
             max(model.needed, self._copies_min),
             desired,
+            holding.name,
+            holding.needs,
+            holding.loading,
         )
+        if holding.needs:
+            state = replace(
+                state,
+                places=[at for at in holding.places if at.device not in self.without_driver],
+                kept_s=min(max(ENGINE_KEPT_S, model.load_s), ENGINE_KEPT_S_MAX),
+                is_heir=now < self._heirs.get(holding.name, -math.inf),
+            )
         if all(at.worker != OWN_PROCESS for at in holding.copies):
             return state
         # One process already uses all cores, and no other model can crash it.
@@ -254,18 +374,25 @@ class PlacementLedger:
 
     def _device_states(self, holdings: Sequence[Holding], now: float) -> dict[str, DeviceState]:
         starting = {self._workers[index] for index in self.expected_workers(now)}
-        held = self._held_bytes(holdings)
+        promised = self.list_promised(holdings)
+        held = self._held_bytes(holdings, promised)
         pending, changing = self._pending_changes(holdings, now)
         changing |= starting
         largest = max(self.reading(name).total_bytes for name in self._devices)
         if self._has_gpus and not largest and any(self._devices[name].reading is None for name in starting):
             changing.update(self._devices)  # the GPU that works may be the last to start
+        closed = {name for _, at in self._leaving if at.promise for name in at.devices} - changing
         avoided = self.training | self.warm
         states = {}
         for name, device in self._devices.items():
             reading = device.reading or GpuReading(largest, largest)
+            if not (held[name] or name in changing or name in closed):
+                device.foreign_bytes = reading.total_bytes - reading.free_bytes if name in self._workers else 0
+                device.empty_at = now
             is_short = now < device.short_until
-            free = reading.total_bytes - held[name]
+            foreign_bytes = device.foreign_bytes if now - device.empty_at < FOREIGN_S else 0
+            # A reading does not show the part of a promise that an engine has yet to take.
+            free = reading.total_bytes - held[name] - foreign_bytes * (name in promised)
             # A reading is current only while a process runs there.
             if reading.total_bytes and name not in starting and (name in self._workers or held[name]):
                 free = min(free, reading.free_bytes - pending[name])
@@ -277,17 +404,29 @@ class PlacementLedger:
                 is_avoided=name in avoided and not avoided.issuperset(self._devices),
                 is_hot=name in self.hot and not self.hot.issuperset(self._devices),
                 is_short=is_short,
+                is_closed=name in closed,
+                foreign_bytes=foreign_bytes,
             )
         return states
 
-    def _held_bytes(self, holdings: Sequence[Holding]) -> Counter[str]:
-        """Return the size of the files that each device holds or loads."""
+    def _held_bytes(self, holdings: Sequence[Holding], promised: Collection[str]) -> Counter[str]:
+        """Return the size of the files that each device holds or loads; on a GPU with an engine, all that they take."""
         held = Counter[str]()
         for holding in holdings:
             for location in (*holding.copies, *holding.loading):
-                is_free = self._models[holding.key].is_off_gpu and self.reading(location.device).total_bytes
-                held[location.device] += 0 if is_free else holding.file_bytes
+                if location.promise:
+                    held.update(self._count_promised(location))
+                elif location.device in promised:
+                    held[location.device] += self.size_bytes(holding)
+                else:
+                    is_free = self._models[holding.key].is_off_gpu and self.reading(location.device).total_bytes
+                    held[location.device] += 0 if is_free else holding.file_bytes
         return held
+
+    def _count_promised(self, at: Place) -> dict[str, int]:
+        assert at.promise is not None
+        largest = max(self.reading(name).total_bytes for name in self._devices)
+        return {name: at.promise.count_held_bytes(self.reading(name).total_bytes or largest) for name in at.devices}
 
     def _pending_changes(self, holdings: Sequence[Holding], now: float) -> tuple[Counter[str], set[str]]:
         """Return the net bytes that loads and unloads will take on each device, and the devices that wait for one."""
@@ -295,11 +434,14 @@ class PlacementLedger:
         changing = set[str]()
         for holding in holdings:
             for location in holding.loading:
+                if location.promise:  # ``place`` closes its GPUs
+                    continue
                 pending[location.device] += self.size_bytes(holding)
                 if location.device != OVERFLOW and now - self._devices[location.device].loading_since < CHANGE_S_MAX:
                     changing.add(location.device)
         for (key, location), since in self._leaving.items():
             if self._has_gpus and now - since < CHANGE_S_MAX:
-                pending[location.device] -= sum(self.size_bytes(holding) for holding in holdings if holding.key == key)
-                changing.add(location.device)
+                size_bytes = sum(self.size_bytes(holding) for holding in holdings if holding.key == key)
+                pending.subtract(self._count_promised(location) if location.promise else {location.device: size_bytes})
+                changing.update(location.devices)
         return pending, changing

@@ -3,11 +3,13 @@
 import math
 from dataclasses import replace
 
+from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DISTANT_S
 from agent.logic.hardware.load_shedding import ALL
 from agent.logic.identity.publishers import find_holder, holders_in, may_use_model
 from agent.logic.membership.member_addresses import has_one_port, is_hidden
+from agent.logic.routing.policy_residency_labels import PolicyLabel, forwarded_label
 from agent.logic.site.mesh.inbound_reachability import closed_reason, unreachable_reason
 from agent.logic.site.models.scaling_machine import Loadable
 from agent.logic.site.site import Site
@@ -21,6 +23,7 @@ from agent.wire.gateway_control_messages import (
     LocalModel,
     RemoteSite,
     ViewChange,
+    base_key,
     model_key,
 )
 from agent.wire.membership_records import InboundBlock, SiteRecord
@@ -90,9 +93,26 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
             and not site.site_models.can_answer(item.version.name, item.version.version),
             previous_key=previous_keys.get(key),
             outlasts_drain=site.site_blobs.outlasts_drain(key),
+            base_key=_base_key(item.version),
+            load_us=item.load_us,
         )
         for key, item in sorted(site.site_models.items.items())
     )
+
+
+def _base_key(version: ModelVersion) -> bytes:
+    return base_key(version) if version.base and version.kind.is_adapter else b""
+
+
+def _find_residency(site: Site, version: ModelVersion) -> tuple[str, ...]:
+    """Return where a version may answer: an adapter only where its base may too."""
+    base = site.versions.bases.find_base(version) if version.kind.is_adapter else None
+    if base is None or not base.residency:
+        return version.residency
+    try:
+        return forwarded_label(version.residency, (PolicyLabel(base.name, base.residency),), site.identities.groups)
+    except Refused:  # no site may hold both, so none serves it
+        return version.residency
 
 
 def _find_previous_keys(site: Site) -> dict[bytes, bytes]:
@@ -144,7 +164,7 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
                 name,
                 number,
                 is_default,
-                version.residency,
+                _find_residency(site, version),
                 unloaded,
                 version.kind.name,
                 version.name_at_upstream,
@@ -162,6 +182,9 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
                 former_key=loadable.former_key if number == loadable.version else b"",
                 graph=version.manifest if version.weights else b"",
                 weights=version.weights,
+                base_name=version.base_name if version.kind.is_adapter else "",
+                base_key=_base_key(version),
+                mark=loadable.mark if version.kind.is_adapter else "",
             )
         )
     return tuple(found)
@@ -214,7 +237,7 @@ def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
         record.status != "alive",
         rtt_ms,
         member.load if is_load_fresh else 0.0,
-        tuple(served for served in listed if served.key not in paces),
+        tuple(served for served in record.serving if served.answer_token_us),
         member.inventory or pack_inventory(paces),
         _closed(record),
         record.is_metered or site.swim.is_metered,

@@ -142,7 +142,7 @@ class ViewChanges:
         blobs = self._site.site_blobs
         on_trial = blobs.rollouts.tried_elsewhere()
         fallbacks = tuple(self._site.catalog.of_kind(Fallback))
-        decided = tuple(blobs.overrides), fallbacks, blobs.placement.loadable
+        decided = tuple(blobs.overrides), fallbacks, blobs.placement.loadable, self._site.identities.groups
         basis = self._site.versions.basis(), decided, self._missing.changes, on_trial
         if basis != self._told_basis:
             self._told_basis = basis

@@ -375,7 +375,7 @@ class SiteJobContext:
         if (job.is_protected and self.is_older(site)) or self.is_too_large(job, site):
             return False
         member = self._swim.members().get(site)
-        is_unreadable = job.repeat or job.privacy.group_column or job.is_split
+        is_unreadable = job.repeat or job.privacy.group_column or job.travels_as_split
         if is_unreadable and member and not supports(member.record, capability_for_job(job)):
             return False
         if member and not self._can_check_signature(member.record, job):

@@ -31,6 +31,7 @@ from agent.wire.documents.kinds import key_of
 from agent.wire.documents.publisher import KeyClaim
 from agent.wire.documents.shared_dataset import SharedDataset, find_current
 from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX
+from agent.wire.model_kinds import FOLDER_KINDS
 from agent.wire.residency_matching import Group, stays_within
 
 IN_USE_MAX: Final = DOCUMENTS_IN_USE_MAX // 10
@@ -205,7 +206,7 @@ def _own_files(version: ModelVersion) -> set[bytes]:
         return set()  # the name of a server's model, or a job's code, which may be that of a recipe
     if kind.needs_approval:
         files.discard(version.weights)  # packages
-    is_only_graph = version.weights and not (kind.needs_approval or kind.needs_llama_server)
-    if is_only_graph or kind.runs_library:
-        files.discard(version.manifest)  # a common architecture, or a list of packages
+    is_only_graph = version.weights and not (kind.needs_approval or kind.engine)
+    if is_only_graph or kind.runs_library or kind.engine in FOLDER_KINDS:
+        files.discard(version.manifest)  # a common architecture and tokenizer, or a list of packages
     return files

@@ -51,6 +51,7 @@ from agent.logic.site.publisher_submissions import PublisherRules
 from agent.logic.site.restored_state import SiteCapabilities, StoredState
 from agent.logic.site.site_events_and_effects import (
     AccuracyChecked,
+    AdapterLoadTimes,
     Ask,
     BackComparisonEnded,
     BlobArriving,
@@ -126,6 +127,7 @@ from agent.wire.catalog_documents import (
 )
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.documents.publisher import KeyClaim, Publisher
+from agent.wire.engines import announce_engines
 from agent.wire.erasure_messages import ErasureOrdered, ErasureRecords, OrdersRequest, SecretsRequest
 from agent.wire.limit_messages import BalancesRequest, LimitReports, ReportsRequest
 from agent.wire.membership_records import Address, CertificateChain, Endpoint, Feature, SiteRecord
@@ -226,7 +228,7 @@ class Site:
                 BITS_FOR_OLDER_SITES
                 | (Feature.RELAY if may_relay else 0)
                 | (Feature.LAUNCHER if settings.has_launcher else 0)
-                | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)
+                | announce_engines(settings.abilities.engines)
             ),
             level=OWN_LEVEL,
         )
@@ -445,6 +447,8 @@ class Site:
                 self._job_effects(self.site_jobs.blob(event, now), now)
             case JobEventReceived(job_id, job_event):
                 self._job_effects(self.site_jobs.step(job_id, job_event, now), now)
+            case ModelReady(key) | ModelFailed(key, is_crash=False) if self.site_models.is_adapter(key):
+                self.site_blobs.adapter_changed(event, now)
             case ModelReady(key, providers, metadata, service_us, device, fallback):
                 self._outbox += self.site_models.ready(key, providers, metadata, service_us)
                 self.site_blobs.runs_on(key, device, fallback, self.settings, now)
@@ -453,8 +457,8 @@ class Site:
                 self.site_blobs.schedule_rollout_check(now)
                 self.site_blobs.serving_changed(now)
             case ModelFailed(key, reason, is_temporary=True, metadata=metadata):
-                self.site_models.delayed(key, reason, metadata)
-                if needs_code(metadata):  # which has to be fetched
+                self.site_models.delayed(key, reason, metadata, event.in_the_way if event.lacks_room else None)
+                if needs_code(metadata) or event.lacks_room:  # the code has to be fetched, or a version to leave
                     self.site_blobs.update_models(now)
                 self.site_blobs.serving_changed(now)
             case ModelFailed(key, reason, is_crash):
@@ -493,6 +497,9 @@ class Site:
                 self.inbound.ports_opened(now)
             case MemoryMeasured(by_model):
                 self.placement.count_memory(by_model)
+            case AdapterLoadTimes(by_adapter):
+                self.site_models.note_load_times(by_adapter)
+                self._outbox.append(GatewayChanged())
             case DemandCounted():
                 self.placement.step(event, now)
             case GatewayViewInUse(models, is_draining):
@@ -721,6 +728,8 @@ class Site:
             case ModelReasonRequest(key):
                 item = self.site_models.items.get(key)
                 reason = "this model is not deployed there" if item is None else item.reason
+                if key in self.versions.unloaded_adapters:
+                    reason = "its operator has unloaded it"
                 self._outbox.append(SendReply(event.call, Declined(reason)))
             case DemandReferred() | ReplicaRequest() | ReplicaClaims():
                 self.placement.answer(event.call, event.sender, message, now)

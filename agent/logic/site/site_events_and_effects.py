@@ -208,6 +208,10 @@ class ModelFailed(Struct):
     now."""
     metadata: str = ""
     """With ``is_temporary``: the model's, if it is known already."""
+    lacks_room: bool = False
+    """With ``is_temporary``: it is a model of an engine, and waits for GPUs."""
+    in_the_way: tuple[bytes, ...] = ()
+    """With ``lacks_room``: the other versions of its model, if it gets GPUs as soon as they are unloaded."""
 
 
 class AccuracyChecked(Struct):
@@ -291,6 +295,13 @@ class MemoryMeasured(Struct):
     """What the processes of models take, bytes by key. Models in shared workers are left out."""
 
     by_model: Mapping[bytes, int]
+
+
+class AdapterLoadTimes(Struct):
+    """Ready adapters have left their engine's memory or come back. Those that are not named stay as they were."""
+
+    by_adapter: Mapping[bytes, int]
+    """By key: microseconds that the next request waits for the adapter to be loaded; 0: it is in memory."""
 
 
 class GatewayViewInUse(Struct):
@@ -411,6 +422,7 @@ SiteEvent = (
     | WorkerDown
     | LoadMeasured
     | MemoryMeasured
+    | AdapterLoadTimes
     | DemandCounted
     | GatewayViewInUse
     | PowerMeasured

@@ -16,7 +16,7 @@ from agent.logic.bundles.code_failure_location import CodeFault
 from agent.logic.bundles.column_kinds import GpuState
 from agent.logic.bundles.error_summary import Cause
 from agent.logic.bundles.process_limits import RANKS_MAX
-from agent.wire.catalog_documents import SHARDS_MAX, Job
+from agent.wire.catalog_documents import SHARDS_MAX, Job, ModuleShape
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns, NotationBits
 from agent.wire.internal.collected_data import TAUGHT_BYTES_MAX
@@ -42,7 +42,11 @@ ColumnNumbers = Annotated[tuple[Counter, ...], AtMost(COLUMNS_KNOWN_MAX)]
 AllColumns = Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_KNOWN_MAX)]
 Shape = Annotated[tuple[Counter, ...], AtMost(16)]
 PublishedKind = Literal["", "language", "pipeline"]
-"""As ``Job.publish_as``."""
+"""As ``Job.publish_as``, for a whole model."""
+ADAPTER_CONFIG_BYTES_MAX = 1 << 18
+"""Room for the name of each module of a large model, which peft may list."""
+ADAPTER_MODULES_MAX = 1024
+"""Seven modules in 128 layers that all have other shapes."""
 RENYI_ORDERS = 69
 """A privacy cost has a number for each order of the Renyi divergence."""
 SILENCE_S_MIN = 60.0
@@ -426,6 +430,14 @@ class ModelSize(Struct):
         return self.frozen_bytes + 2 * self.trained_bytes
 
 
+class AdapterOutline(Struct):
+    """The LoRA adapter that a job publishes, without its values."""
+
+    config: Annotated[str, AtMost(ADAPTER_CONFIG_BYTES_MAX)]
+    """Its ``adapter_config.json``."""
+    modules: Annotated[tuple[ModuleShape, ...], AtMost(ADAPTER_MODULES_MAX)]
+
+
 class LoadReply(Struct):
     """The job's code can be used."""
 
@@ -436,6 +448,8 @@ class LoadReply(Struct):
     size: ModelSize = ModelSize()
     gpu_bytes: Counter = 0
     """The memory of the GPUs that share one copy of the model; 0 if it may as well train on the CPU."""
+    adapter: AdapterOutline | None = None
+    """Set if the job has ``publish_base``."""
 
 
 class UseReply(Struct):

@@ -235,6 +235,8 @@ class JobOutcome(MetricNotes):
     """A job's id, or ``a file``."""
     has_base: bool = False
     publish_as: str = ""
+    publish_base: str = ""
+    """If it publishes an adapter: ``NAME:VERSION`` of the model that applies it."""
     rule: str = "mean"
     bad_sites_max: int | None = None
     update_bits: int = 32

@@ -37,6 +37,11 @@ class ListedVersion(JsonObject):
     is_retired: bool
     is_code: bool = False
     kind: str = ""
+    engine: str = ""
+    """Only if one serves it, as in ``--engine``."""
+    engine_options: Sequence[str] = ()
+    base: str = ""
+    """Only for an adapter: ``NAME:VERSION``."""
     published_ms: int = 0
     follows_demand: bool = False
     sites: Sequence[ModelAtSite]

@@ -16,6 +16,8 @@ class PresentDeployment(JsonObject):
     golden: str
     """This and the next: of the version that it names."""
     residency: list[str]
+    common_residency: Sequence[str] = ()
+    """Only if the question has the labels ``label`` and ``within``: the jurisdictions that both allow."""
 
 
 class DeploymentPlan(JsonObject):

@@ -67,6 +67,21 @@ def ascending(value: object) -> str | None:
     return f"is {list(value)}; each must be larger than the one before"
 
 
+def not_empty(value: object) -> str | None:
+    """Checks that a list has an entry."""
+    return None if value else "is empty; it needs at least one entry"
+
+
+class GpuNeedsTable(Struct):
+    """``[model."NAME:VERSION".gpu_needs]``."""
+
+    bytes: Annotated[int, Between(0, 2**62)]
+    counts: Annotated[tuple[int, ...], LengthLimit(8), Each(Between(1, 64)), ascending, not_empty] = (1,)
+    share: Annotated[float, Between(0.0, 1.0)] = 0.0
+    adapter_bytes: Annotated[int, Between(0, 2**62)] = 0
+    adapter_bytes_each: Annotated[int, Between(0, 2**62)] = 0
+
+
 class ModelTable(Struct):
     """``[model."NAME:VERSION"]``."""
 
@@ -82,6 +97,8 @@ class ModelTable(Struct):
     is_language: bool = False
     upstream: Annotated[str, LengthLimit(UPSTREAM_CHARS_MAX)] = ""
     more_files: Annotated[tuple[str, ...], LengthLimit(MODEL_FILES_MAX - 2), Each(IS_DIGEST)] = ()
+    base: Annotated[str, IS_VERSION] = ""
+    gpu_needs: GpuNeedsTable | None = None
 
 
 IS_TEXT = Matches(re.compile(rf".{{1,{COLUMN_CHARS_MAX}}}"), f"it must have 1 to {COLUMN_CHARS_MAX} characters")

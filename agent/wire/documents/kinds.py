@@ -87,6 +87,8 @@ def capability_for_version(version: bodies.ModelVersion) -> Capability:
 
 def capability_for_job(job: Job) -> Capability:
     """What a site needs to read the job."""
+    if job.publish_base:
+        return Capability.ENGINES
     if job.is_split:
         return Capability.SPLITS_JOBS
     if job.privacy.group_column:
@@ -94,6 +96,13 @@ def capability_for_job(job: Job) -> Capability:
     if job.repeat:
         return Capability.STANDING_TREES if job.trees else Capability.STANDING_JOBS
     return Capability.PRIVACY if job.is_protected else Capability.BASE
+
+
+def _models_of_job(job: Job) -> tuple[str, ...]:
+    if job.publish_base:
+        name, _, version = job.publish_base.partition(":")
+        return job.publish, name, version
+    return (job.publish,) if job.publish else ()
 
 
 _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
@@ -128,7 +137,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         Job,
         key=("id",),
         names=lambda job: (job.recipe, job.shared_name or job.dataset, *job.deploy_sites),
-        models=lambda job: (job.publish,) if job.publish else (),
+        models=_models_of_job,
         jurisdictions=lambda job: job.residency,
         ending={"is_cancelled": True},
         is_in_use=lambda _: False,  # jobs end by themselves
@@ -354,7 +363,7 @@ class _Bodies(Tagged):
             if terms.metric:
                 terms = replace(terms, better_on=terms.better_on + bodies.BY_METRIC + terms.metric, metric="")
             message = replace(message, rollout=replace(terms, is_paused=True, is_resumed=not terms.is_paused))
-        if isinstance(message, Job) and message.is_split:
+        if isinstance(message, Job) and message.travels_as_split:
             return super().pack(bodies.SplitJob(message))
         if isinstance(message, Job) and message.privacy.group_column:
             return super().pack(bodies.PersonJob(message))
@@ -377,9 +386,9 @@ _JobForm = Job | ProtectedJob | ContinuousJob | ContinuousTrees | bodies.PersonJ
 def _checked_job(form: _JobForm) -> Job:
     """Return the job in ``form``; raises ``Malformed`` if older sites could read it, and would ignore some keys."""
     job = form if isinstance(form, Job) else form.job
-    if job.is_split != isinstance(form, bodies.SplitJob):
-        raise Malformed("a job's shared dataset, round length or exchange is in a form that older sites would ignore")
-    if job.is_split:
+    if job.travels_as_split != isinstance(form, bodies.SplitJob):
+        raise Malformed("a job's dataset, round length, exchange or adapter is in a form that older sites would ignore")
+    if job.travels_as_split:
         return job
     if isinstance(form, bodies.PersonJob):
         if not job.privacy.group_column:

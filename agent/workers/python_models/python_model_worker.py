@@ -12,7 +12,6 @@ complete: Landlock does not confine the threads that it starts.
 
 import gc
 import os
-import shutil
 import sys
 import tempfile
 from collections.abc import Callable
@@ -34,6 +33,7 @@ from agent.workers.bundles.package_path import add_packages
 from agent.workers.runtime.control_channel import ControlChannel, refusal, unexpected
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.model_files import Source
+from agent.workers.runtime.process_folder import make_process_folder
 from agent.workers.runtime.request_state import GatewayConnection, open_connection
 from agent.workers.sandbox.fail_safe_stdout import log_output
 from agent.workers.sandbox.sandbox import confine, confine_further
@@ -151,14 +151,6 @@ class CodeWorker:
         self._gateways.put(GatewayConnection.for_one_request(descriptors[:2]))
 
 
-def make_folder(parent: Path) -> Path:
-    """Make this process's folder, and remove those that ended processes could not remove themselves."""
-    for old in parent.glob(f"{PREFIX}*"):
-        if not Path("/proc", old.name.removeprefix(PREFIX).partition("-")[0]).exists():
-            shutil.rmtree(old, ignore_errors=True)
-    return Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=parent))
-
-
 def main(model_type: ModelType = _code_model) -> None:
     """Run until the control process closes the channel."""
     exit_with_parent()
@@ -166,7 +158,7 @@ def main(model_type: ModelType = _code_model) -> None:
     control = ControlChannel(BlockingChannel.from_descriptor(inherited_descriptor()))
     given = control.settings(CodeSettings)
     sys.stdout, sys.stderr = log_output(1), log_output(2)
-    folder = make_folder(Path(given.folder or tempfile.gettempdir()))
+    folder = make_process_folder(Path(given.folder or tempfile.gettempdir()), PREFIX)
     os.environ |= dict.fromkeys(POOL_VARIABLES, str(given.threads)) | dict.fromkeys(BLAS_VARIABLES, "1")
     os.environ |= {"HOME": str(folder), "TMPDIR": str(folder), "CUDA_VISIBLE_DEVICES": "-1"}
     # Libraries such as PyTorch look for a temporary folder when they are imported, and the search tries to write.

@@ -26,8 +26,12 @@ _TOOLCHAIN: Final = ("/sbin/ldconfig", "/usr/libexec/gcc", "/usr/include", "/usr
 def toolchain_paths() -> list[Path]:
     """Return the programs and headers beside the libraries. Inductor starts Python to try what it has built."""
     python = (sys.executable, f"{sys.prefix}/pyvenv.cfg", sysconfig.get_path("include"))
-    paths = (*COMPILER_PATH.split(os.pathsep), *_TOOLCHAIN, *python)
-    return [path for path in map(Path, paths) if path.exists()]
+    return [*system_toolchain_paths(), *filter(Path.exists, map(Path, python))]
+
+
+def system_toolchain_paths() -> list[Path]:
+    """As ``toolchain_paths``, without those of this Python."""
+    return [path for path in map(Path, (*COMPILER_PATH.split(os.pathsep), *_TOOLCHAIN)) if path.exists()]
 
 
 def compiler_environment(cache: Path) -> dict[str, str]:

@@ -6,7 +6,8 @@ a driver may open later, and all that llama-server needs, because it starts its 
 folders in ``/proc/driver``. A Jetson's GPU is part of its processor and has device files of its own.
 
 Sources: nolabs-ai/nono pull requests 673 and 1001; NVIDIA/OpenShell issues 1486 and 1696; canonical/snapd
-``interfaces/builtin/opengl.go``; for Jetson, NVIDIA's ``nvgpu`` driver.
+``interfaces/builtin/opengl.go``; for Jetson, NVIDIA's ``nvgpu`` driver; for the numbers of GPUs,
+NVIDIA/nvidia-docker issues 170 and 1432.
 """
 
 import contextlib
@@ -37,6 +38,9 @@ _GRAPHICS_READ: Final = (
     "sys/dev/char",
     "sys/devices/virtual/kfd",
 )
+_MINOR: Final = re.compile(r"^Device Minor:\s*(\d+)", re.MULTILINE)
+_UUID: Final = re.compile(r"^GPU UUID:\s*(\S+)", re.MULTILINE)
+_EXCLUDED: Final = re.compile(r"^(?:GPU Excluded|Blacklisted):\s*Yes", re.MULTILINE)
 _LIBRARY: Final = re.compile(r" (/.*\.so[.\d]*)$", re.MULTILINE)
 
 THREADS: Final = Path("/proc/self/task")
@@ -64,6 +68,43 @@ def gpu_devices(number: int | None = None, folder: Path = Path("/dev")) -> Seque
 def named_gpu_devices(name: str, folder: Path = Path("/dev")) -> Sequence[Path]:
     """As ``gpu_devices``, for an entry of ``CUDA_VISIBLE_DEVICES``. Only the driver knows the file of a UUID."""
     return gpu_devices(int(name), folder) if name.isdecimal() else _found(folder, _COMMON_DEVICES)
+
+
+def select_gpus(names: Sequence[str], root: Path = Path("/")) -> tuple[Sequence[Path], Sequence[str]]:
+    """The device files for a program that starts CUDA in its sandbox, and the names that these GPUs have there.
+
+    The driver numbers only the GPUs whose files it can open, in the order of the PCI bus. If it does not tell the file
+    of each name, as for a part of a GPU (MIG), the program gets the files of all GPUs, and the names stay.
+    """
+    folder, known = root / "dev", _list_gpus(root)
+    chosen = [
+        device
+        for name in names
+        for number, (device, uuid) in enumerate(known)
+        if name == str(number) or (name.startswith("GPU-") and uuid.startswith(name))
+    ]
+    if len(chosen) != len(names):
+        return (*gpu_devices(None, folder), *_found(folder, ("dxg",))), names
+    visible = [device for device, _ in known if device in chosen]
+    common = _found(folder, _COMMON_DEVICES) if chosen else ()
+    return (*visible, *common), [str(visible.index(device)) for device in chosen]
+
+
+def _list_gpus(root: Path) -> list[tuple[Path, str]]:
+    """The file and UUID of each GPU that ``nvidia-smi`` shows, in its order. A file's number need not be its GPU's."""
+    found = []
+    for path in sorted(root.glob("proc/driver/nvidia/gpus/*/information")):
+        try:
+            text = path.read_bytes().decode(errors="replace")
+        except OSError:
+            return []
+        minor, uuid = _MINOR.search(text), _UUID.search(text)
+        if minor is None:
+            return []
+        device = root / f"dev/nvidia{minor[1]}"
+        if os.access(device, os.R_OK | os.W_OK) and not _EXCLUDED.search(text):
+            found.append((device, uuid[1] if uuid else ""))
+    return found
 
 
 def render_devices(folder: Path = Path("/dev")) -> Sequence[Path]:

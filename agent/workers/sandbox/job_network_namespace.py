@@ -46,8 +46,7 @@ def make_network(shared_bytes: int = 0) -> None:
         OSError: the system does not allow it.
     """
     enter_user_namespace(_CLONE_NEWNET | (_CLONE_NEWNS if shared_bytes else 0))
-    with socket.socket() as any_socket:
-        fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sH14x", b"lo", _IFF_UP))
+    start_loopback()
     if shared_bytes:
         options = f"size={shared_bytes},nr_inodes={SHARED_FILES_MAX},mode=700".encode()
         flags = ctypes.c_ulong(_MS_NOSUID_NODEV_NOEXEC)
@@ -56,6 +55,12 @@ def make_network(shared_bytes: int = 0) -> None:
         # no use in the sandbox, which refuses ``setns``.
         os.open("/proc/self/ns/mnt", os.O_RDONLY)
     drop_capabilities()
+
+
+def start_loopback() -> None:
+    """Bring up the loopback interface of a network namespace that this process has made."""
+    with socket.socket() as any_socket:
+        fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sH14x", b"lo", _IFF_UP))
 
 
 def enter_network(pid: int, *, has_shared_memory: bool = False) -> None:

@@ -27,7 +27,9 @@ from agent.workers.sandbox.user_namespace import check, drop_capabilities, enter
 _CLONE_NEWNS = 0x20000
 _AT_FDCWD, _AT_EMPTY_PATH, _AT_RECURSIVE, _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH = -100, 0x1000, 0x8000, 1, 4
 _READ_ONLY, _NO_SET_USER_ID, _NO_DEVICES = 1, 2, 4
-_MS_PRIVATE, _MNT_DETACH = 1 << 18, 2
+_MS_NOSUID, _MS_NODEV, _MS_NOEXEC, _MS_BIND, _MS_REC, _MS_PRIVATE, _MNT_DETACH = 2, 4, 8, 1 << 12, 1 << 14, 1 << 18, 2
+_FILES_IN_MEMORY_MAX = 65_536
+"""Each takes about 1 KiB of the kernel's memory, which the size of its folder does not count."""
 _STAGE = b"/dev"
 """Where the new root is mounted until it becomes the root. Any folder that every view has would do."""
 _OWN_FILES = ("auxv", "cgroup", "cmdline", "limits", "maps", "mountinfo", "mounts", "smaps", "stat", "statm", "status")
@@ -66,13 +68,20 @@ def enter() -> None:
     enter_user_namespace(_CLONE_NEWNS)
 
 
-def show_only(wanted: Mapping[Path, Access], *, program: Path | None = None, may_narrow: bool = False) -> None:
+def show_only(
+    wanted: Mapping[Path, Access],
+    *,
+    program: Path | None = None,
+    may_narrow: bool = False,
+    in_memory: Mapping[Path, int] | None = None,
+) -> None:
     """Hide all other files from this process and its threads.
 
     Args:
         wanted: paths that exist.
         program: what the process will become, for ``/proc/self/exe``.
         may_narrow: keep the right to mount, for one further call.
+        in_memory: new writable folders that nobody else sees, with the bytes that each may hold.
 
     Raises:
         OSError: the system does not allow it.
@@ -91,7 +100,7 @@ def show_only(wanted: Mapping[Path, Access], *, program: Path | None = None, may
         places |= {own / name: Access.READ for name in _OWN_FILES if (own / name).exists()}
         links[own / "exe"] = (program or own / "exe").resolve()
     places.pop(own / "task", None)
-    _replace_root(places, links)
+    _replace_root(places, links, in_memory or {})
     os.chdir(folder)
     for descriptor, path in open_folders.items():  # through ".." they would lead to all files of the old root
         again = os.open(path if path.is_dir() else os.devnull, os.O_RDONLY)
@@ -100,6 +109,23 @@ def show_only(wanted: Mapping[Path, Access], *, program: Path | None = None, may
     _shown.clear()
     _shown.update(wanted)
     return None if may_narrow else drop_capabilities()
+
+
+def mount_own_processes() -> None:
+    """Let ``/proc`` show only the PID namespace of this process. What belongs to no process is read-only there.
+
+    A process of root could otherwise change the kernel's settings, for which it needs no capability. The
+    parent must have called ``enter`` before it made that namespace.
+
+    Raises:
+        OSError: the system does not allow it, as when a part of its own ``/proc`` is covered by another mount.
+    """
+    _call("unshare", _CLONE_NEWNS)  # the parent keeps its view
+    _call("mount", b"proc", b"/proc", b"proc", _MS_NOSUID | _MS_NODEV | _MS_NOEXEC, 0)
+    for entry in Path("/proc").iterdir():
+        if not entry.name.isdecimal() and not entry.is_symlink():
+            _call("mount", bytes(entry), bytes(entry), 0, _MS_BIND | _MS_REC, 0)
+            _set(_AT_FDCWD, bytes(entry), _AT_RECURSIVE, _READ_ONLY)
 
 
 def _resolve(path: Path, links: dict[Path, Path]) -> Path:
@@ -126,7 +152,7 @@ def _open_folders() -> dict[int, Path]:
     return found
 
 
-def _replace_root(places: Mapping[Path, Access], links: Mapping[Path, Path]) -> None:
+def _replace_root(places: Mapping[Path, Access], links: Mapping[Path, Path], in_memory: Mapping[Path, int]) -> None:
     root = Path("/")
     with contextlib.ExitStack() as closing:
         trees: dict[Path, int] = {}
@@ -143,6 +169,10 @@ def _replace_root(places: Mapping[Path, Access], links: Mapping[Path, Path]) -> 
         os.chdir(_STAGE)
         _call("pivot_root", b".", b".")
         _call("umount2", b".", _MNT_DETACH)
+        for place, size in in_memory.items():  # first, because other places may be below them
+            _make_names([place], (), {})
+            options = f"size={size},nr_inodes={_FILES_IN_MEMORY_MAX},mode=700".encode()
+            _call("mount", b"tmpfs", bytes(place), b"tmpfs", _MS_NOSUID | _MS_NODEV, options)
         _make_names(places, files, links)
         _set(_AT_FDCWD, b"/", 0, _READ_ONLY)
         for place, tree in trees.items():

@@ -10,8 +10,9 @@ Theory of operation. A worker starts as an ordinary process, opens and imports w
   code (seccomp),
 - gain privileges by a set-user-id file (``no_new_privs``), dump core, or hold unbounded memory.
 
-``confine_server`` does the same for another program, which may also listen on a Unix socket. Protections that the
-kernel lacks are listed in the result, so that the caller can report them.
+``confine_server`` does the same for another program, which may also listen on a Unix socket, and ``confine_isolated``
+for a tree of processes in namespaces of their own. Protections that the kernel lacks are listed in the result, so that
+the caller can report them.
 
 Landlock confines only the calling thread and its future children. The threads that a library has started before, as a
 GPU's driver does, are confined one by one (``agent.workers.sandbox.native_threads``). Older threads of Python are
@@ -47,6 +48,7 @@ from agent.workers.sandbox.system_call_filter import (
     CUDA_CALLS,
     DENIED,
     GROUP_CALLS,
+    ISOLATED_CALLS,
     MOUNT_CALLS,
     PROGRAM_CALLS,
     SECCOMP,
@@ -61,6 +63,9 @@ OPEN_FILES_MAX = 8192
 """Open files of a worker: a channel, a doorbell, shared memory, some libraries and data files, and one for each
 model."""
 
+ISOLATED_OPEN_FILES_MAX = 65_536
+"""vLLM and SGLang raise their limit to 65,535, for their connections."""
+
 _MOUNTS = "mount namespace"
 _PR_SET_NO_NEW_PRIVS = 38
 _SECCOMP_SET_MODE_FILTER, _SECCOMP_FILTER_FLAG_TSYNC = 1, 1
@@ -70,11 +75,13 @@ _LANDLOCK_RULE_PATH_BENEATH = 1
 _WRITE_FILE, _READ_FILE, _READ_DIR = 1 << 1, 1 << 2, 1 << 3
 _REMOVE_DIR, _REMOVE_FILE, _MAKE_DIR, _MAKE_REG = 1 << 4, 1 << 5, 1 << 7, 1 << 8
 _REFER, _TRUNCATE, _IOCTL_DEV = 1 << 13, 1 << 14, 1 << 15
-_EXECUTE, _MAKE_SOCK, _MAKE_SYM = 1 << 0, 1 << 9, 1 << 12
+_EXECUTE, _MAKE_SOCK, _MAKE_FIFO, _MAKE_SYM = 1 << 0, 1 << 9, 1 << 10, 1 << 12
 
 _FILESYSTEM_RIGHTS = {1: 13, 2: 14, 3: 15, 4: 15}
 """Number of file-system rights by Landlock ABI (16 from ABI 5 on)."""
 _NETWORK_SINCE, _SCOPE_SINCE = 4, 6
+_RESOLVE_UNIX, _RESOLVE_UNIX_SINCE = 1 << 16, 9
+"""The right to reach by its path a Unix socket that was made outside the sandbox."""
 _NETWORK_RIGHTS, _SCOPES, _SIGNAL_SCOPE = 0b11, 0b11, 0b10
 """TCP bind and connect; abstract Unix sockets and signals to other processes."""
 
@@ -243,6 +250,53 @@ def confine_server(
     return Confinement(files, is_filtered, tuple(gaps)).describe()
 
 
+def confine_isolated(
+    *,
+    read: Sequence[Path],
+    write: Sequence[Path],
+    sockets: Path,
+    in_memory: Mapping[Path, int],
+    devices: Sequence[Path] = (),
+    memory_bytes: int | None = None,
+) -> str:
+    """As ``confine``, for the first process of ``agent.workers.sandbox.isolated_processes`` and all that it starts.
+
+    They may start programs, and signal and connect to each other. They see no other path, also with Landlock.
+
+    Args:
+        read: paths that exist, and whose programs may be started. Atoll's own Python is not among them by itself.
+        write: folders for files, programs and links. Nothing outside may follow a link there.
+        sockets: a folder in which they may listen on Unix sockets.
+        in_memory: as in ``mount_namespace.show_only``.
+        devices: as in ``confine``.
+        memory_bytes: as in ``confine``, for each process.
+
+    Raises:
+        OSError: the system does not allow it.
+        ConfigError: a given path cannot be opened.
+    """
+    _limit(memory_bytes, None, ISOLATED_OPEN_FILES_MAX)
+    gaps = _no_new_privileges()
+    processes = Path("/proc")
+    readable = [*filter(Path.exists, map(Path, _SYSTEM_READ)), *(gpu_files.readable() if devices else ()), *read]
+    wanted = [(path, _READ | _EXECUTE) for path in readable if not path.is_relative_to(processes)]
+    wanted += [(path, _WRITE | _EXECUTE | _MAKE_SYM) for path in write]
+    wanted += [(path, _DEVICE) for path in (Path(os.devnull), *devices)]
+    wanted.append((sockets, _READ_DIR | _MAKE_SOCK | _REMOVE_FILE))
+    mount_namespace.mount_own_processes()
+    mount_namespace.show_only(_view(wanted) | {processes: Access.WRITE}, in_memory=in_memory)
+    files = _MOUNTS
+    if abi := landlock_abi():
+        wanted.append((processes, _READ | _WRITE_FILE | _TRUNCATE))  # CUDA names its threads there
+        wanted += [(path, _WRITE | _EXECUTE | _MAKE_SYM | _MAKE_SOCK | _MAKE_FIFO) for path in in_memory]
+        if _apply_landlock(abi, wanted, gaps, 0, _SCOPES, closes_sockets=True):
+            files += f", landlock {abi}"
+    denied = {name: numbers for name, numbers in DENIED.items() if name not in ISOLATED_CALLS}
+    # Also without a GPU they use ``ioctl``, to list the network's interfaces.
+    is_filtered = _filter_calls(gaps, denied, has_devices=True, has_udp=True, is_isolated=True)
+    return Confinement(files, is_filtered, tuple(gaps)).describe()
+
+
 def confine_files(folder: Path, *, read: Sequence[Path], listed: Path) -> str:
     """Limit only the files of this process, which may still use the network and start this Python.
 
@@ -317,10 +371,10 @@ def _no_new_privileges() -> list[str]:
     return []
 
 
-def _limit(memory_bytes: int | None, file_bytes_max: int | None) -> None:
+def _limit(memory_bytes: int | None, file_bytes_max: int | None, open_files_max: int = OPEN_FILES_MAX) -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     bounds = (
-        (resource.RLIMIT_NOFILE, OPEN_FILES_MAX),
+        (resource.RLIMIT_NOFILE, open_files_max),
         (resource.RLIMIT_DATA, memory_bytes),
         (resource.RLIMIT_FSIZE, file_bytes_max),
     )
@@ -397,8 +451,18 @@ def _access(path: Path, rights: int) -> Access:
     return Access.READ if rights & _READ_FILE else Access.PASS
 
 
-def _apply_landlock(abi: int, wanted: Iterable[tuple[Path, int]], gaps: list[str], network: int, scopes: int) -> int:
+def _apply_landlock(
+    abi: int,
+    wanted: Iterable[tuple[Path, int]],
+    gaps: list[str],
+    network: int,
+    scopes: int,
+    *,
+    closes_sockets: bool = False,
+) -> int:
     handled = (1 << _FILESYSTEM_RIGHTS.get(abi, 16)) - 1
+    if closes_sockets and abi >= _RESOLVE_UNIX_SINCE:
+        handled |= _RESOLVE_UNIX
     attributes = struct.pack("<Q", handled)
     if abi >= _NETWORK_SINCE:
         attributes += struct.pack("<Q", network)
@@ -466,6 +530,7 @@ def _filter_calls(
     has_nccl: bool = False,
     has_udp: bool = False,
     may_run_programs: bool = False,
+    is_isolated: bool = False,
 ) -> bool:
     machine = platform.machine()
     if machine not in AUDIT_ARCH:
@@ -482,6 +547,7 @@ def _filter_calls(
         has_nccl=has_nccl,
         has_udp=has_udp,
         may_run_programs=may_run_programs,
+        is_isolated=is_isolated,
     )
     instructions = ctypes.create_string_buffer(program, len(program))
 

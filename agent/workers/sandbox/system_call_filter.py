@@ -195,6 +195,20 @@ is. Without ``connect`` it can only answer.
 PROGRAM_CALLS = frozenset({"execve", "fork", "vfork"})
 """Calls with which a process starts other programs, which inherit its filter."""
 
+ISOLATED_CALLS = frozenset(
+    {
+        *TCP_CALLS,
+        *PROGRAM_CALLS,
+        *("socketpair", "execveat", "setsid", "setrlimit"),
+        *("sched_setscheduler", "sched_setparam", "sched_setattr", "setpriority"),  # ZMQ aborts without the first
+        *("tkill", "rt_sigqueueinfo", "rt_tgsigqueueinfo", "pidfd_open", "pidfd_send_signal"),
+        *("shmget", "shmat", "shmctl", "semget", "semop", "semctl", "semtimedop"),
+        *("truncate", "chmod", "fchmod", "fchmodat", "fchmodat2", "utime", "utimes", "futimesat", "utimensat"),
+    }
+)
+"""Calls that reach nothing outside from within ``agent.workers.sandbox.isolated_processes``, whose network, process ids
+and System V ids are their own, and for which all other files are hidden or mounted read-only."""
+
 GROUP_CALLS: Mapping[str, tuple[int, int]] = {"setpgid": (109, 154)}
 """With it a child could leave the process group, by which it is measured, suspended and killed."""
 
@@ -283,6 +297,7 @@ def filter_program(
     has_nccl: bool = False,
     has_udp: bool = False,
     may_run_programs: bool = False,
+    is_isolated: bool = False,
 ) -> bytes:
     """Return the BPF program (8 bytes per instruction).
 
@@ -300,6 +315,8 @@ def filter_program(
         has_udp: whether it may make UDP sockets; ``denied`` must lack ``TCP_CALLS``.
         may_run_programs: whether it may start children, which cannot change their limits; ``denied`` must lack
             ``PROGRAM_CALLS``.
+        is_isolated: whether it sees no process and no socket of others, so that it may signal and limit any process and
+            make any Unix socket; ``denied`` must lack ``ISOLATED_CALLS``.
     """
     column = 0 if machine == "x86_64" else 1
     code = [_op(_LOAD, _ARCH), _op(_JUMP_EQUAL, AUDIT_ARCH[machine], 1, 0), _op(_RETURN, _KILL_PROCESS)]
@@ -327,12 +344,29 @@ def filter_program(
         )
     if "socket" not in denied:
         unix = [SOCK_SEQPACKET] * (has_cuda_socket or has_nccl) + [SOCK_STREAM] * is_server + [SOCK_DGRAM] * has_nccl
+        if is_isolated:
+            unix = [SOCK_STREAM, SOCK_DGRAM, SOCK_SEQPACKET]
         code += _when(SOCKET[machine], _sockets(unix, has_tcp="connect" not in denied, has_udp=has_udp))
-    if may_fork:
+    code += _when(
+        IOCTL[machine],
+        _refuse_only(_ARG1, DENIED_IOCTLS.values()) if has_devices else _allow_only(_ARG1, HARMLESS_IOCTLS.values()),
+    )
+    code += _when(FCNTL[machine], _refuse_only(_ARG1, DENIED_FCNTLS.values()))
+    if may_fork or is_isolated:
         code += _when(
             CLONE[machine],
             [_op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_NAMESPACES, 0, 1), _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW)],
         )
+    if not is_isolated:
+        code += _processes(machine, pid, may_fork=may_fork, may_run_programs=may_run_programs)
+    code.append(_op(_RETURN, _ALLOW))
+    return b"".join(code)
+
+
+def _processes(machine: str, pid: int, *, may_fork: bool, may_run_programs: bool) -> list[bytes]:
+    """Decide the calls that start processes, act on others, or change how this one is limited and watched."""
+    code: list[bytes] = []
+    if may_fork:
         code += _when(PRLIMIT64[machine], _allow_only(_ARG0, (0,)))
     if may_run_programs:
         refused = CLONE_NAMESPACES | CLONE_PARENT
@@ -359,14 +393,8 @@ def filter_program(
     )
     for own_only, others in ((KILL, (pid,)), (TGKILL, (pid,)), (SCHED_SETAFFINITY, (0, pid))):
         code += _when(own_only[machine], _allow_only(_ARG0, others))
-    code += _when(
-        IOCTL[machine],
-        _refuse_only(_ARG1, DENIED_IOCTLS.values()) if has_devices else _allow_only(_ARG1, HARMLESS_IOCTLS.values()),
-    )
-    code += _when(FCNTL[machine], _refuse_only(_ARG1, DENIED_FCNTLS.values()))
     code += _when(PRCTL[machine], _refuse_only(_ARG0, (PR_SET_PDEATHSIG, PR_SET_DUMPABLE)))
-    code.append(_op(_RETURN, _ALLOW))
-    return b"".join(code)
+    return code
 
 
 def _sockets(unix: Collection[int], *, has_tcp: bool, has_udp: bool) -> list[bytes]:

@@ -462,15 +462,18 @@ class Trainer:
         job, bundle = self._prepared_job(), self._bundle
         has_folder = bool(bundle and bundle.has_base_folder) and transformers_model(model) is not None
         kind = published_kind(model) if has_folder and not self._has_predict else ""
+        adapter = None
         if job.publish and (job.publish_as or kind):
             tries_tokenizer = job.is_split or job.is_causal_lm
-            check_publishable(self._fine_tuned(model), job.publish_as or kind, tries_tokenizer=tries_tokenizer)
+            adapter = check_publishable(
+                self._fine_tuned(model), job.publish_as or kind, tries_tokenizer=tries_tokenizer
+            )
         size = size_of_model(model, self._share, ties_once=job.ties_once)
         if job.publish and not (job.publish_as or kind) and (warning := warn_of_onnx_size(size)):
             print(f"warning: {warning}")  # noqa: T201 - into the job's log
         takes_run, has_own_train = self._local_rounds().takes_run, bool(self._loaded_code().function("train"))
         gpu_bytes = measure_gpus(size, self._rank.processes, takes_run=takes_run, has_own_train=has_own_train)
-        return LoadReply(has_folder, kind, size, gpu_bytes)
+        return LoadReply(has_folder, kind, size, gpu_bytes, adapter)
 
     def _try_input(self, model: nn.Module) -> None:
         """Fail before the first round if the export will have no input that the model takes."""
@@ -518,7 +521,8 @@ class Trainer:
 
     def _fine_tuned(self, model: nn.Module) -> FineTuned:
         assert self._bundle is not None, "prepared together with the job"
-        return FineTuned(model, self._bundle, self._source, self._loaded_code().variables)
+        publish_base = self._prepared_job().publish_base
+        return FineTuned(model, self._bundle, self._source, self._loaded_code().variables, publish_base)
 
     def _check_load(self, *, is_made_up: bool) -> LoadCheckReply:
         if self._bundle is None or self._tables is None:

@@ -29,6 +29,7 @@ def test_every_step_runs_and_says_that_the_gpu_is_not_used(profile: str, tmp_pat
         "serving": {"workers": 1},
         "serving.llama_server": {"program": program()},
         "training": {"enabled": PROVES},
+        "engines.transformers": {"program": Path(sys.executable).with_name("transformers")},
     }
     try:
         own.begin(settings, None)
@@ -55,6 +56,13 @@ def test_every_step_runs_and_says_that_the_gpu_is_not_used(profile: str, tmp_pat
         assert checks[f"{name}: answers"]["ok"], checks
         assert not checks[f"{name}: device"]["ok"]
         assert checks[f"{name}: device"]["evidence"].startswith("cpu fallback: " if has_fallen_back else "cpu: no GPU")
+    if has_fallen_back:  # an engine that is given a GPU never runs without it
+        assert not checks["transformers serve"]["ok"]
+        assert "CUDA cannot open GPU 0" in checks["transformers serve"]["evidence"]
+    else:
+        assert checks["transformers serve: answers"]["ok"], checks
+        assert checks["transformers serve: kill"]["ok"], checks
+        assert not checks["transformers serve: device"]["ok"]
     if PROVES:
         assert checks["training: result"]["ok"], checks
         assert not checks["training: device"]["ok"]

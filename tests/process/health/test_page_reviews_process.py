@@ -276,6 +276,35 @@ async def test_an_admin_deploys_a_model_with_a_key_in_the_browser(sites, browser
     await shows(browser, "or tick")
 
 
+async def deploy_chosen(browser: Chromium, name: str) -> str:
+    """Submit the form with another name, and return the failure that it shows."""
+    await browser.run(f"document.querySelector('#deploy-name').value = '{name}'")
+    await browser.click(".deploy [type=submit]:enabled")
+    await browser.until(f"document.querySelector('.deploying h3').textContent === '{name}'")
+    await browser.until("!!document.querySelector('.deploying :is(.good, .bad)')")
+    return await browser.run("document.querySelector('.deploying .problem').textContent")
+
+
+async def test_an_uploaded_directory_keeps_its_name(sites, browser) -> None:
+    assert await deploy_chosen(browser, "from-folder") == ""
+    assert {model["name"]: model["source"] for model in sites[0].get("/1/models")["models"]}["from-folder"] == "model"
+
+
+async def test_an_adapter_without_a_base_is_told_the_field_of_the_form(sites, browser) -> None:
+    (folder := sites[0].folder / "adapter").mkdir()
+    for name in ("adapter_config.json", "adapter_model.safetensors", "README.md"):
+        (folder / name).write_text("{}")
+    await browser.choose_file("#deploy-folder", folder)
+    await browser.until("document.querySelector('#deploy-folder').files.length === 3")
+    assert "the field “Base”" in await deploy_chosen(browser, "baseless")
+
+
+async def test_a_version_that_waits_for_gpus_is_shown_as_loading(browser) -> None:
+    states = """import("/static/model_actions.js").then((module) =>
+      [{ loading: 1 }, { fetching: 1 }, {}].map((states) => module.versionState({ states }).textContent))"""
+    assert await browser.run(states) == ["loading", "fetching", "not served"]
+
+
 async def test_one_deployment_runs_at_a_time_and_takes_only_its_files(browser) -> None:
     answers = await browser.run(
         """(async () => {

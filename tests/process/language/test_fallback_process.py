@@ -13,10 +13,9 @@ import grpc
 import httpx
 import pytest
 from daemon_cluster import that_met, wait_for
-from released_sites import released_program
+from released_sites import RELEASE_0_4, released_program
 
 from agent.gateway.grpc.message_classes import message
-from tests.last_release import LAST_RELEASE
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.workers.small_decoder import language_folder
 
@@ -105,7 +104,7 @@ def fleet(tmp_path_factory):
 
     def settings(site):
         if site.name == "old":
-            site.program = released_program(site.folder / "released", LAST_RELEASE)
+            site.program = released_program(site.folder / "released", RELEASE_0_4)
             site.configure(f'[upstreams.dated]\nurl = "{server.url}"')
             return
         upstream = f'[upstreams.gpu]\nurl = "{server.url}"' if site.name == "core" else ""
@@ -223,7 +222,7 @@ def test_a_late_model_answers_while_its_fallback_hangs_and_the_fallback_is_stopp
 
 
 @pytest.mark.parametrize("fault", ["drop", "event", "hang"])
-def test_the_opening_chunk_from_a_site_of_the_last_release_does_not_begin_the_answer(fleet, fault):
+def test_the_opening_chunk_from_a_site_of_0_4_does_not_begin_the_answer(fleet, fault):
     wait_for(lambda: ending(chat(fleet, "hello", "dated", stream=True)) == (200, None))
     response = chat(fleet, fault, "dated", stream=True, headers={"Atoll-Deadline-Ms": "20000"})
     assert ending(response) == (200, "spare:1"), response.text
@@ -263,7 +262,7 @@ def test_the_usage_report_has_the_work_of_a_fallback_under_its_own_name(fleet):
     assert row["compute_s"] > 0
 
 
-def test_answers_from_a_site_of_the_last_release_count_in_limits_and_usage(fleet):
+def test_answers_from_a_site_of_0_4_count_in_limits_and_usage(fleet):
     headers = create_application(fleet, "mixed", "tokens_per_month = 100_000")
     tokens = 0
     for model in ("dated", "little"):

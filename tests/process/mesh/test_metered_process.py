@@ -12,7 +12,8 @@ from agent.drivers.system.clock import wall_s
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
-MODEL_BYTES = 24_000_000
+MODEL_BYTES = 48_000_000
+"""Compression halves them. The rest must take longer than the shop's hours, which end within 100 s."""
 ALONE = "[discovery]\nmdns = false\n"
 
 

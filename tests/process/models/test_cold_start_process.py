@@ -14,7 +14,7 @@ import tritonclient.grpc
 from chromium import Chromium
 from daemon_cluster import that_met, wait_for
 from demand_cluster import ask, busy, call, holders, push, write_model
-from released_sites import released_program
+from released_sites import RELEASE_0_4, released_program
 from thermometer import attach_thermometer
 
 from agent.logic.membership.swim import NEWS_S
@@ -22,7 +22,6 @@ from tests.unit.workers.small_decoder import language_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
-RELEASE_0_4 = "68b4605d"
 ON_REQUEST = ("--replicas-min", "0", "--replicas-max", "2")
 SETTINGS = {
     "berlin": "[serving.code]\nprocesses = 1",

@@ -15,7 +15,7 @@ import httpx
 import psutil
 import pytest
 from daemon_cluster import patient, that_met, wait_for
-from failing_models import CASES, ROWS, FailingServer, chat
+from failing_models import BASE, CASES, ROWS, FailingServer, chat
 from serving_site import times_model
 
 from agent.drivers.processes.shared_memory import SharedSlots
@@ -23,7 +23,7 @@ from agent.logic.catalog.rollout_checks import ERRORS_OF_MIN
 from agent.logic.serving.named.model_names import load_version
 from agent.logic.serving.outlier_detection import FAILURES_IN_A_ROW
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.model_kinds import KINDS
+from agent.wire.model_kinds import FOLDER_KINDS, KINDS
 from tests.llama_cpp_programs import program
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1200)]
@@ -176,8 +176,8 @@ class Trial:
     def find_process(self):
         """Return the process that computes, which also shows that the model is of its kind."""
         name = "model-worker" if self.kind.is_shared else f"{self.kind.name} {self.name}:{self.worker_version}"
-        worker = psutil.Process(self.hub.pid_of(name))
-        return worker.children()[0] if self.kind.needs_llama_server else worker
+        worker = psutil.Process(self.hub.pid_of(f"gguf {BASE}:1" if self.kind.is_adapter else name))
+        return worker.children()[0] if self.kind.settings == "engine" else worker
 
     @contextmanager
     def hanging(self):
@@ -218,7 +218,7 @@ class Trial:
                 while not (asking.done() or is_running()):
                     time.sleep(0.0001)
                 suspend(process)
-                if self.kind.needs_llama_server:
+                if self.kind.settings == "engine":
                     time.sleep(0.5)  # its worker may still pass on a finished answer
                 is_caught = is_running()
                 if is_caught:
@@ -303,11 +303,12 @@ def crash(trial):
 
 
 def test_every_kind_has_a_case():
-    assert CASES.keys() == KINDS.keys()
-    assert all(CASES[name].stream for name, kind in KINDS.items() if kind.takes_text)
+    """The engines of folders have the worker of GGUF files, and their own tests of what differs."""
+    assert CASES.keys() == {name for name, kind in KINDS.items() if kind.engine not in FOLDER_KINDS}
+    assert all(case.stream for name, case in CASES.items() if KINDS[name].takes_text)
 
 
-@pytest.mark.parametrize("trial", KINDS, indirect=True)
+@pytest.mark.parametrize("trial", CASES, indirect=True)
 def test_each_failure_reaches_the_client_is_shown_and_fails_the_rollout(trial):
     failures = [errors, hang, crash]
     if trial.case.stream is not None:

@@ -11,7 +11,7 @@ from agent.daemon.models.worker_plan import find_worker
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.child_process import bare_environment
 from agent.drivers.system.python_command import module_command
-from agent.wire.model_kinds import KINDS
+from agent.wire.model_kinds import FOLDER_KINDS, KINDS
 from agent.wire.worker_messages import (
     EXIT_GPU_FAULT,
     FROM_WORKER,
@@ -22,14 +22,15 @@ from agent.wire.worker_messages import (
     ReturnGpuMemory,
     WorkerReady,
 )
-from agent.wire.worker_settings import DeviceSettings, LanguageSettings, LlamaServerSettings, OnnxSettings
+from agent.wire.worker_settings import DeviceSettings, EngineSettings, LanguageSettings, OnnxSettings
 from tests.stand_in_cuda import build_cuda, compile_c
 from tests.unit.workers.tiny_gguf_models import generator
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 CUDA = DeviceSettings(("CUDAExecutionProvider",))
-WITH_GPU = [kind for kind in KINDS.values() if kind.is_shared or kind.tries_gpu]
+WITH_GPU = [kind for kind in KINDS.values() if (kind.is_shared or kind.tries_gpu) and kind.engine not in FOLDER_KINDS]
+"""The placer gives the engines of folders their GPUs, and their workers open none."""
 MIB = 1 << 20
 
 # The builds of PyTorch and llama.cpp for CUDA do not run over the stand-in, so these two call it in their place.
@@ -119,7 +120,7 @@ def started(kind, gpu):
         "onnx": OnnxSettings(device=CUDA),
         "language": LanguageSettings(MIB, device=CUDA),
         "pipeline": LanguageSettings(MIB, device=CUDA),
-        "llama_server": LlamaServerSettings(str(gpu / "llama-server"), device=DeviceSettings(paths=(str(gpu),))),
+        "engine": EngineSettings(str(gpu / "llama-server"), device=DeviceSettings(paths=(str(gpu),))),
     }[kind.settings]
     environment = bare_environment()
     environment["PYTHONPATH"] = os.pathsep.join(filter(None, (str(gpu), environment.get("PYTHONPATH"))))
@@ -132,7 +133,7 @@ def started(kind, gpu):
         channel = stack.enter_context(closing(BlockingChannel(ours)))
         channel.send(TO_WORKER.pack(settings))
         messages = receive_until(channel, lambda message: isinstance(message, WorkerReady))
-        if kind.needs_llama_server:  # only the server opens the GPU
+        if kind.engine:  # only the server opens the GPU
             file = stack.enter_context((gpu / "model.gguf").open("rb"))
             channel.send(
                 TO_WORKER.pack(LoadModel(bytes(8), "m", "1", "here", bytes(32), CUDA.providers)), [file.fileno()]
@@ -142,7 +143,8 @@ def started(kind, gpu):
 
 
 def test_the_other_kinds_get_no_settings_with_which_to_open_a_gpu():
-    assert {kind.settings for kind in KINDS.values() if kind not in WITH_GPU} == {"code", "upstream"}
+    others = (kind for kind in KINDS.values() if not (kind in WITH_GPU or kind.engine or kind.is_adapter))
+    assert {kind.settings for kind in others} == {"code", "upstream"}
 
 
 @pytest.mark.parametrize("kind", WITH_GPU, ids=lambda kind: kind.name)
@@ -155,7 +157,7 @@ def test_a_worker_says_that_it_waits_for_a_late_driver(kind, gpu):
 @pytest.mark.parametrize("kind", WITH_GPU, ids=lambda kind: kind.name)
 def test_a_worker_reports_memory_can_be_asked_for_it_and_exits_when_its_context_breaks(kind, gpu):
     with started(kind, gpu) as (worker, channel, messages):
-        if kind.needs_llama_server:
+        if kind.engine:
             assert messages[-1].gpu_bytes == 5 * MIB
         else:
             assert (messages[0].gpu.total_bytes, messages[0].gpu.awaits) == (64 * MIB, "")

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 import tritonclient.grpc as triton
 from daemon_cluster import that_met, wait_for
-from released_sites import released_program
+from released_sites import RELEASE_0_4, released_program
 
 from agent.client import Client
 from tests.llama_cpp_programs import program
@@ -16,7 +16,6 @@ from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.workers.tiny_gguf_models import generator
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
-RELEASE_0_4 = "68b4605d"
 MESSAGES = [{"role": "user", "content": "one two"}]
 CALLER = """
 def answer(text: str, models) -> str:

@@ -12,7 +12,7 @@ import openai
 import pytest
 import tritonclient.grpc as triton
 from daemon_cluster import ROOT, that_met, wait_for
-from released_sites import released_program
+from released_sites import RELEASE_0_5, released_program
 
 from agent.drivers.system.clock import wall_s
 from tests.unit.drivers.small_model_server import SmallModelServer
@@ -31,7 +31,6 @@ CHAT = {"model": "tiny", "messages": [{"role": "user", "content": "one two three
 CHAT_TOKENS = 30
 TENSORS = {"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]}
 INFER = "/v2/models/double/infer"
-RELEASE_0_5 = "fccbd13f8"
 
 
 class Fleet:

@@ -19,14 +19,13 @@ import pytest
 from certificates import certificate
 from daemon_cluster import ROOT, new_address, that_met, wait_for
 from namespaces import MUST_RUN, lan, why_not
-from released_sites import released_program
+from released_sites import RELEASE_0_4, released_program
 
 from agent.client import Client, Refused
 from tests.debian_programs import CACHE, library_path, unpacked_program
 from tests.unit.drivers.small_model_server import SmallModelServer
 
 pytestmark = [pytest.mark.process, pytest.mark.system, pytest.mark.timeout(600)]
-RELEASE_0_4 = "68b4605d"
 CHAT = {"model": "chat", "messages": [{"role": "user", "content": "one two"}]}
 CATALOG = """
 [application.phone]
@@ -204,7 +203,7 @@ def test_the_list_has_the_sites_that_the_application_and_its_token_allow(fleet):
     assert fleet.call(fleet.hub.host, "/v2/addresses?model=spare", "narrow")[0] == 403
 
 
-def test_a_site_of_the_last_release_forwards_to_public_sites_and_keeps_its_client(fleet):
+def test_a_site_of_0_4_forwards_to_public_sites_and_keeps_its_client(fleet):
     client = Client(url=f"http://{fleet.shop.http}", nearest_of=fleet.berlin.host)
     assert "two one" in str(wait_for(lambda: client.ask("chat", CHAT), of=[fleet.shop]))
 

@@ -4,10 +4,9 @@ import pytest
 from daemon_cluster import Daemon, make_cluster, running, scratch, wait_for
 from large_transfers import MIB, blob_path, push, write_large_model
 from mesh_network import NEEDS_NAMESPACES, network, run, settings
-from released_sites import released_program
+from released_sites import RELEASE_0_5, released_program
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300), *NEEDS_NAMESPACES]
-RELEASE_0_5 = "fccbd13f8"
 NAMES = ("origin", "old", "first", "second", "third")
 MODEL_MIB = 48
 

@@ -6,9 +6,7 @@ import re
 import pytest
 from daemon_cluster import admit, has_finished, running, that_met, wait_for, write_digits
 from demand_cluster import write_model
-from released_sites import released_program
-
-from tests.last_release import LAST_RELEASE
+from released_sites import RELEASE_0_4, released_program
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
@@ -36,7 +34,7 @@ def sites():
         elif site.name == "paris":
             site.configure('[serving.code]\nallowed = "signers"\nprocesses = 1')
         else:
-            site.program = released_program(site.folder / "released", LAST_RELEASE)
+            site.program = released_program(site.folder / "released", RELEASE_0_4)
 
     with that_met({"berlin": "DE", "paris": "FR", "shop": "DE"}, settings) as found:
         yield found

@@ -32,7 +32,7 @@ def test_the_released_kinds_are_stored_as_they_always_were(name: str, stored: di
 def test_every_kind_is_recognized_once_it_is_stored_and_has_a_worker(kind: ModelKind) -> None:
     version = VERSION.as_kind(kind, "big/llama" * kind.needs_upstream)
     assert BODIES.unpack(BODIES.pack(version)).kind is kind
-    assert find_spec(find_worker(kind)) is not None
+    assert kind.is_adapter or find_spec(find_worker(kind)) is not None
     assert kind.needs_approval or kind.settings != "code"
     assert kind.is_shared == (kind is KINDS["onnx"]), "the shared workers run only ONNX"
 

@@ -150,6 +150,7 @@ def _begin(path: Path, architecture: str, part_tensors: int = 0, context: int = 
     writer.add_embedding_length(WIDTH)
     writer.add_feed_forward_length(WIDTH)
     writer.add_head_count(HEADS)
+    writer.add_head_count_kv(HEADS)
     writer.add_tokenizer_model("gpt2")
     writer.add_tokenizer_pre("gpt-2")
     writer.add_token_list(TOKENS)

@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from agent import __version__
 from agent.cli.doctor.findings import Finding, fine_if, not_measured
-from agent.cli.doctor.gpu import steps
+from agent.cli.doctor.gpu import engines, steps
 from agent.cli.doctor.gpu.temporary_site import Sections, TemporarySite
 from agent.cli.doctor.machine import machine_findings
 from agent.cli.shared.config_lookup import admin_client, config_path, effective_settings
@@ -37,7 +37,7 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import AtollError
 from agent.foundation.secret_redaction import redacted
-from agent.wire.answers.models import ModelLog
+from agent.wire.engines import ENGINES
 
 LOG_LINES: Final = 300
 """Of each log in the report; llama-server prints about as many while it loads a model."""
@@ -96,6 +96,9 @@ def _trials(
         ),
         "training": (steps.training, _why_no_training(own)),
     }
+    for engine, section in own.engines.items():
+        why_not = "" if section.find_program() else f"{section.program} is not installed"
+        planned[ENGINES[engine].label] = partial(engines.serve_in_engine, ENGINES[engine]), why_not
     name = "temporary sites"
     try:
         _progress(name)
@@ -130,6 +133,7 @@ def _gpu_settings(own: SiteSettings, program: str, data: Path) -> Sections:
         "serving.llama_server": {"program": program or None},
         "training": {"gpu": max(0, own.training.gpu), "threads": 1},
         "datasets.trial": {"path": data, "code": "signers"},
+        **{f"engines.{name}": engines.choose_settings(section) for name, section in own.engines.items()},
     }
 
 
@@ -161,7 +165,10 @@ def _report(findings: list[Finding], gpu: TemporarySite) -> dict[str, Any]:
     with suppress(AtollError):
         status = gpu.status()
         profile = status.hardware.profile
-        logs |= {model.name: ModelLog.read(gpu.admin.get(f"/1/models/{model.name}/log")).log for model in status.models}
+        for model in status.models:
+            with suppress(AtollError):  # not every model has a process of its own
+                gpu.read_log(model.name)
+    logs |= gpu.model_logs
     facts, _ = read_machine()
     return {
         "atoll": __version__,

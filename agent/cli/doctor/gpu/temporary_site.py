@@ -14,7 +14,8 @@ from agent.cli.shared.client import read_body
 from agent.cli.shared.demo_cluster import DemoSite, DemoSiteProperties, until
 from agent.cli.shared.site_queries import read_status
 from agent.foundation.errors import AtollError, UsageError
-from agent.wire.answers.models import LocalModel
+from agent.logic.serving.placement_ledger import CANNOT_OPEN
+from agent.wire.answers.models import LocalModel, ModelLog
 from agent.wire.answers.status import Status
 
 MODELS: Final = Path(__file__).with_name("models")
@@ -37,6 +38,8 @@ class TemporarySite(DemoSite):
         """``folder`` gets its settings, its log and its state folder."""
         super().__init__(DemoSiteProperties(name, "edge", "trial", "DE"), folder, HOST)
         self._port = 0
+        self.model_logs: dict[str, str] = {}
+        """What ``read_log`` has last returned for each model."""
 
     def begin(self, sections: Sections, user: tuple[int, int] | None) -> None:
         """Found the site and start it; ``user``: who runs it, if not this process's user."""
@@ -69,23 +72,30 @@ class TemporarySite(DemoSite):
         """Publish one of ``MODELS``, and wait until it is ready.
 
         Raises:
-            UsageError: the site refuses it.
+            UsageError: the site refuses it, or has no GPU that it could get.
         """
         self.atoll("model", "push", str(MODELS / file), "--name", name, "--no-check", "--no-wait", *options)
 
         def settled() -> LocalModel | None:
             found = self._find_model(name)
-            return found if found and found.state in ("ready", "refused") else None
+            return found if found and (found.state in ("ready", "refused") or CANNOT_OPEN in found.reason) else None
 
         model, _ = until("the model loads", LOAD_S, settled)
         if model.state == "refused":
             raise UsageError("the model is refused", why=model.reason)
+        if model.state != "ready":
+            raise UsageError("the model cannot load", why=model.reason)
 
     def model(self, name: str) -> LocalModel:
         """Return a served model's row of the status."""
         found = self._find_model(name)
         assert found is not None, "it is served"
         return found
+
+    def read_log(self, name: str) -> str:
+        """Return a model's log, and keep it for the report."""
+        self.model_logs[name] = ModelLog.read(self.admin.get(f"/1/models/{name}/log")).log
+        return self.model_logs[name]
 
     def _find_model(self, name: str) -> LocalModel | None:
         return next((model for model in self.status().models if model.name == name), None)

@@ -6,12 +6,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from agent.cli.models.hugging_face.model_downloads import ChooseFiles
 from agent.cli.models.model_files import ModelFile
 from agent.cli.models.push_options import PushOptions
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.reporting import current_reporter
 from agent.foundation.errors import UsageError
-from agent.wire.catalog_documents import ModelVersion
+from agent.wire.catalog_documents import BaseOutline, GpuNeeds, ModelVersion
 from agent.wire.model_kinds import ModelKind
 
 
@@ -50,6 +51,11 @@ class PreparedModel:
     """Whether the site has what it needs for a trial."""
     facts: Mapping[str, Any] = field(default_factory=dict)
     """Further keys for ``--json``."""
+    gpu_needs: GpuNeeds | None = None
+    """This and the next three: see ``ModelVersion``."""
+    base: str = ""
+    outline: BaseOutline | None = None
+    engine_options: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,6 +92,10 @@ class ModelFormat:
     """If set, its options are refused for the models of other formats, for this reason."""
     check_before_download: Callable[[PushOptions], PushOptions] = lambda options: options
     """Checks what it can at once, since a download and a conversion can take an hour. It may complete its options."""
+    consult_site: Callable[[AdminClient, PushOptions], PushOptions] = lambda _, options: options
+    """As ``check_before_download``, for what depends on the catalog or on the sites. ``PushOptions.scope`` is set."""
+    choose_download: Callable[[PushOptions], ChooseFiles | None] = lambda _: None
+    """Returns what selects a repository's files and checks their sizes, if an option has chosen this format."""
     check_after_download: Callable[[PushOptions], None] = lambda _: None
     """Checks what had to wait for a download."""
     check_options: Callable[[PushOptions], None] = lambda _: None

@@ -122,7 +122,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
         names = {name: file.size or 0 for name, file in listed.items() if _stays_inside(name)}
         try:
             wanted = find_tagged(names, tag, folder) if tag else wanted
-            choose = fetch_base if use.is_base or use.needs_folder else fetch_needed
+            choose = use.choose or (fetch_base if use.is_base or use.needs_folder else fetch_needed)
             path = (choose if use.needs_weights else fetch_settings)(names, wanted, fetch, folder)
             source = f"hf:{repository}@{about.sha}" + (f"/{wanted}" if wanted else "")
             if wants_projector and (name := projector_for(path.relative_to(folder).as_posix(), names)):

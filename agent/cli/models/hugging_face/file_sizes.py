@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from agent.cli.models.hugging_face.model_downloads import FolderDownload, GgufDownload
+from agent.cli.models.hugging_face.model_downloads import ChooseFiles, FolderDownload, GgufDownload
 from agent.cli.models.model_files import GRAPH_BYTES_MAX
 from agent.cli.shared.output import size
 from agent.drivers.system.feature_registry import load_part
@@ -13,7 +13,7 @@ from agent.foundation.errors import UsageError
 from agent.logic.training.safetensors_header import FILE_BYTES_MAX
 from agent.wire.limits import BLOB_BYTES_MAX
 
-SMALLER: Final = "choose a smaller model, or run it in vLLM, Ollama or llama.cpp and push it with --upstream"
+SMALLER: Final = "choose a smaller model, leave it to an engine with --engine, or push your own server with --upstream"
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +29,8 @@ class SizeCheck:
     """Whether a single GGUF file would be converted. It is called only for one that is too large as it is."""
     needs_weights: bool = True
     """False for a job that begins with random ones."""
+    choose: ChooseFiles | None = None
+    """Set if the files are published as they are, so that no limit of a conversion applies."""
 
     def check(self, sizes: Mapping[Path, int], root: Path, *, has_projector: bool = False) -> None:
         """Check files that are fetched together; ``root``: the model's folder, which has its settings.
@@ -39,7 +41,7 @@ class SizeCheck:
         weights = [length for path, length in sizes.items() if path.suffix == ".safetensors"]
         if self.is_base:
             check_size(root, sum(weights), FILE_BYTES_MAX, "choose a smaller model")
-        elif weights:  # even if a mirror lists no sizes
+        elif weights and self.choose is None:  # even if a mirror lists no sizes
             load_part(FolderDownload)().check_weights(sizes, root, self.precision, has_task=self.needs_folder)
         if parts := {path: length for path, length in sizes.items() if path.suffix == ".gguf"}:
             download = load_part(GgufDownload)()

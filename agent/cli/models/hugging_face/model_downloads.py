@@ -12,6 +12,8 @@ from agent.foundation.errors import UsageError
 
 Fetch = Callable[[Iterable[str]], None]
 """Puts files of the repository into the folder of the download."""
+ChooseFiles = Callable[[Mapping[str, int], str, Fetch, Path], Path]
+"""As ``needed_files.fetch_needed``; the first argument has the size of each file."""
 LACKS_FEATURE: Final = "this program lacks the feature that serves such models"
 
 

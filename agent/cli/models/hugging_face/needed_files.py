@@ -103,6 +103,8 @@ def fetch_needed(names: Collection[str], wanted: str, fetch: Fetch, folder: Path
     if download.runs_unconverted(folder / wanted) and (weights := find_weights(names, folder, folder / wanted)):
         fetch(weights)
         return folder / wanted
+    if files_within(names, folder, folder / wanted, "adapter_config.json") and not single:
+        raise UsageError(f"{folder / wanted} is a PEFT adapter", mend="name the model that it changes with --base NAME")
     if single:
         raise UsageError(
             f"{folder / wanted} has several models",

@@ -17,7 +17,7 @@ from agent.logic.site.site import Site
 from agent.logic.training.origin_policy import WITHHELD
 from agent.wire.answers.placement import Placements, SiteDemand
 from agent.wire.origin import Origin
-from agent.wire.placement_messages import ONLY_HERE
+from agent.wire.placement_messages import ONLY_HERE, split_mark
 
 MODELS_TOLD_MAX: Final = 200
 """Rows in an answer about all models, those in trouble and the busiest first: about 60 KB."""
@@ -62,7 +62,8 @@ async def answer_placement(
 
 
 def _explain_in_part(site: Site, model: str, now: float) -> Explanation | None:
-    def is_told(label: Label) -> bool:
+    def is_told(marked: Label) -> bool:
+        label, _ = split_mark(marked)
         return label != ONLY_HERE and RECIPIENT.get().may_get([Origin("request", residency=label)], "load")
 
     found = count_labels(get_placement(site).machine, model, is_told, now)
@@ -78,8 +79,8 @@ def list_demand_origins(machine: DemandPlacement) -> set[Origin]:
     """Return the labels of the requests in the answer. Those that were refused have passed no other count."""
     now = monotonic_s()
     flows = (pair for demand in machine.demand.models.values() for pair in demand.flows.items())
-    labels = {label for label, flow in flows if label != ONLY_HERE and now - flow.seen_at < RECENT_S}
-    return {Origin("request", residency=label) for label in labels}
+    labels = {split_mark(label)[0] for label, flow in flows if now - flow.seen_at < RECENT_S}
+    return {Origin("request", residency=label) for label in labels - {ONLY_HERE}}
 
 
 def _describe_failed_load(site: Site, model: str) -> str:
@@ -110,6 +111,8 @@ def check_placement(site: Site) -> Iterator[Finding]:
     """Report each model for which no host was found lately. Only a site that has searched sends an alert."""
     now = monotonic_s()
     for model, loadable in sorted(site.placement.loadable.items()):
+        if loadable.mark:
+            continue  # an adapter, whose base model is reported
         reason, failed_at = get_placement(site).machine.searches.failures.get(model, ("", -math.inf))
         has_searched = now - failed_at < FAILURE_SHOWN_S
         if has_searched or loadable.is_unplaced:

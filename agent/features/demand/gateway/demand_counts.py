@@ -17,7 +17,15 @@ from agent.logic.serving.request_endings import Ending
 from agent.logic.serving.target_verdict import meets_target
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import RemoteSite
-from agent.wire.placement_messages import ONLY_HERE, ROWS_MAX, DemandCounted, HostFound, ModelCounts, NoHostFound
+from agent.wire.placement_messages import (
+    ONLY_HERE,
+    ROWS_MAX,
+    DemandCounted,
+    HostFound,
+    ModelCounts,
+    NoHostFound,
+    with_mark,
+)
 
 FLOWS_MAX: Final = 4096
 """Pairs of model and label that are counted in one second, or whose refusal is kept; callers may invent labels."""
@@ -52,7 +60,7 @@ class DemandCounts(DemandObserver):
 
     def note_arrival(self, routing: RoutingRequest) -> None:
         """Count a request when it comes. At an overloaded copy, requests end far more slowly."""
-        row = self._row(self.flow_of(routing))
+        row = self._count(routing)
         if routing.hops:
             row.received += 1
         else:
@@ -65,7 +73,7 @@ class DemandCounts(DemandObserver):
             return
         if outcome.requested != routing.model.name:  # a fallback, or a model's call
             self.note_arrival(routing)
-        row = self._row(self.flow_of(routing))
+        row = self._count(routing)
         if entry is None or (has_met := meets_target(entry, outcome.ending, outcome.first_s, outcome.took_s)) is None:
             return
         row.has_target = True
@@ -76,7 +84,7 @@ class DemandCounts(DemandObserver):
 
     def note_run(self, routing: RoutingRequest, outcome: RequestOutcome) -> None:
         """Count an answer of this site's workers."""
-        row = self._row(self.flow_of(routing))
+        row = self._count(routing)
         row.runs += 1
         row.runs_for_others += routing.hops > 0
         row.run_s += (outcome.ran.compute_us or outcome.ran.run_us) / 1e6
@@ -93,7 +101,7 @@ class DemandCounts(DemandObserver):
             overhead_s = max(away_s - outcome.compute_us / 1e6, 0.0) if is_comparable else 0.0
         else:
             return
-        row = self._row(self.flow_of(routing))
+        row = self._count(routing)
         row.forwards += 1
         row.away_s += away_s
         row.overhead_s += overhead_s
@@ -107,7 +115,8 @@ class DemandCounts(DemandObserver):
         by_model = {model: row for (model, _), row in self._rows.items()}
         for known in map(self._view.known.get, running):
             if known is not None and known.follows_demand:
-                (by_model.get(known.name) or self._row((known.name, ()))).is_running = True
+                name = known.base_name or known.name
+                (by_model.get(name) or self._row((name, ()))).is_running = True
         rows = tuple(self._rows.values())
         span_s = now - self._since
         self._rows = {}
@@ -167,6 +176,12 @@ class DemandCounts(DemandObserver):
         if isinstance(verdict, HostFound) or verdict.is_final:
             self.decided_at[flow] = now
         self.on_verdict()
+
+    def _count(self, routing: RoutingRequest) -> ModelCounts:
+        """Return the row that counts a request; that of an adapter counts for its base model."""
+        model, label = self.flow_of(routing)
+        known = routing.model
+        return self._row((known.base_name, with_mark(label, known.mark)) if known.mark else (model, label))
 
     def _row(self, flow: Flow) -> ModelCounts:
         row = self._rows.get(flow) or ModelCounts(*flow)

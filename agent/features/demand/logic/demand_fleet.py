@@ -7,6 +7,7 @@ from itertools import islice
 from typing import Final
 
 from agent.features.demand.logic.environment import Label, Neighbor
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.logic.catalog.deployment_site_matching import PlacementCandidate, place_of, selects
 from agent.logic.catalog.replica_placement import TIERS, score
@@ -21,8 +22,8 @@ from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.kinds import capability_for_version
 from agent.wire.membership_records import SiteRecord
-from agent.wire.model_inventory import handover_key, unplaced_key
-from agent.wire.placement_messages import ONLY_HERE
+from agent.wire.model_inventory import handover_key, no_adapters_key, unplaced_key
+from agent.wire.placement_messages import ONLY_HERE, split_mark
 from agent.wire.residency_matching import is_within
 
 NEIGHBORS_PER_TIER: Final = 3
@@ -33,6 +34,15 @@ OTHER_REGION_S: Final = 0.005
 """Added to the round trip to another region: a copy in a site's own region also outlasts a cut of the backbone."""
 METERED_S: Final = 0.5
 """Added to the round trip to a metered site, which gets requests only if no other can answer them."""
+
+
+class AdapterLimits(Struct):
+    """What decides whether a site with the base model serves an adapter."""
+
+    places: Deployment
+    residency: tuple[str, ...]
+    base_residency: tuple[str, ...]
+    engine: str
 
 
 @dataclass(slots=True)
@@ -62,6 +72,10 @@ class DemandFleet:
         self._index = index
         self._shortlists = shortlists
         self.offered: Mapping[str, Offered] = {}
+        self.marks: Mapping[str, AdapterLimits] = {}
+        """What the marks of labels stand for."""
+        self.own_refusals = frozenset[bytes]()
+        """The ``no_adapters_key`` of each engine that takes no adapters here."""
         self._basis: object = None
         self._sites: dict[SiteId, PlacementCandidate] = {}
         self._refusing: dict[bytes, list[SiteId]] = {}
@@ -86,7 +100,7 @@ class DemandFleet:
             for selection in self._by_selectors.values():
                 selection.by_distance = []
         record = self._swim.record
-        me = PlacementCandidate(self.me, self._place, record.capacity, record.status == "alive")
+        me = PlacementCandidate(self.me, self._place, record.capacity, record.status == "alive", self.own_refusals)
         own_state = me, record.closed, self._swim.is_isolated
         basis = self._index.fitness_changes, len(self._swim.members()), own_state, self._identities.groups
         if basis == self._basis or not self.offered:
@@ -104,9 +118,13 @@ class DemandFleet:
         self._coordinators.clear()
         return True
 
-    def host_jurisdictions(self, model: str) -> tuple[str, ...]:
-        """Where sites run that may take a model."""
-        return self._selection(model).jurisdictions
+    def host_jurisdictions(self, model: str, label: Label = ()) -> tuple[str, ...]:
+        """Where sites run that may take a model, and answer such requests."""
+        selection = self._selection(model)
+        if not label:
+            return selection.jurisdictions
+        hosts = (site for site in selection.hosts if self.allows(label, site))
+        return tuple(sorted({self._sites[site].place.jurisdiction for site in hosts}))
 
     def is_selected(self, model: str) -> bool:
         """Whether the deployment selects this site, and it is not drained."""
@@ -168,9 +186,23 @@ class DemandFleet:
         """A site that is not known is outside of every label."""
         if not label:
             return True
+        label, mark = split_mark(label)
+        if mark and not self._takes_adapters(mark, site):
+            return False
         if label == ONLY_HERE:
             return site == self.me
         return site in self._sites and is_within(self._sites[site].place.jurisdiction, label, self._identities.groups)
+
+    def _takes_adapters(self, mark: str, site: SiteId) -> bool:
+        limits, candidate = self.marks.get(mark), self._sites.get(site)
+        if limits is None or candidate is None or candidate.level < Capability.ENGINES:
+            return False
+        groups = self._identities.groups
+        return (
+            selects(limits.places, limits.residency, candidate.place, groups)
+            and is_within(candidate.place.jurisdiction, limits.base_residency, groups)
+            and not (candidate.refuses and no_adapters_key(limits.engine) in candidate.refuses)
+        )
 
     def coordinator(self, model: str) -> SiteId:
         """One of its hosts. Each part of a divided fleet has its own, so that each can get its copies."""

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Final, assert_never
 
+from agent.features.demand.logic.adapter_demand import AdapterDemand
 from agent.features.demand.logic.events import Answered, Called, Event, EvictReplica, LoadReplica, Respond, Send
 from agent.features.demand.logic.former_versions import FormerVersions
 from agent.features.demand.logic.holder_record_fetch import HolderRecordFetch
@@ -22,6 +23,7 @@ from agent.wire.placement_messages import (
     PlacementCall,
     ReplicaReply,
     ReplicaRequest,
+    split_mark,
 )
 
 CALL_TIMEOUT_S: Final = 5.0
@@ -39,6 +41,8 @@ class SitePlacement(ScalingMachine):
         self._stand_ins = host.versions.stand_ins
         self._overrides = host.overrides
         self._former = FormerVersions(surroundings, host.site_models, host.index)
+        self._adapters = AdapterDemand(surroundings, host)
+        self._is_loadable_stale = False
         self._transfers = host.transfers
         self._ask = host.ask
         self._update_models = host.update_models
@@ -57,7 +61,7 @@ class SitePlacement(ScalingMachine):
 
     def needs_replica(self, model: str) -> bool:
         """Its deployment is not the only reason; see ``SiteEnvironment.terms``."""
-        return bool(self.surroundings.terms[model].replicas_min)
+        return bool(self.surroundings.terms[self._adapters.find_base(model)].replicas_min)
 
     def list_hosts(self, model: str) -> Iterable[SiteId]:
         """For requests without a label."""
@@ -90,7 +94,9 @@ class SitePlacement(ScalingMachine):
     def read_catalog(self, now: float) -> None:
         """Follow the deployments."""
         surroundings = self.surroundings
+        before = surroundings.offered
         surroundings.read_catalog()
+        self._is_loadable_stale |= self._adapters.read_catalog() or surroundings.offered != before
         self.catch_up(now)
         served = (model for model in self._stand_ins.last_served() if model in surroundings.terms)
         self.machine.adopt([model for model in served if not surroundings.why_excluded(model)], now)
@@ -99,7 +105,7 @@ class SitePlacement(ScalingMachine):
         """Follow the members; call it before reading ``surroundings``."""
         surroundings = self.surroundings
         unplaced = self.machine.searches.unplaced
-        is_same = len(self.loadable) == len(surroundings.offered) and unplaced == self._unplaced
+        is_same = not self._is_loadable_stale and unplaced == self._unplaced
         if not surroundings.catch_up(now) and is_same:
             return
         self._unplaced = frozenset(unplaced)
@@ -117,6 +123,8 @@ class SitePlacement(ScalingMachine):
             )
             for model, offered in surroundings.offered.items()
         }
+        loadable |= self._adapters.list_loadable(loadable)
+        self._is_loadable_stale = False
         if loadable != self.loadable:
             self.loadable = loadable
             self._emit(GatewayChanged())
@@ -146,6 +154,7 @@ class SitePlacement(ScalingMachine):
         surroundings = self.surroundings
         surroundings.why_no_transfers = self._transfers.why_waiting() if self._transfers.closed_for_s(now) else ""
         is_news = self._follow_failures()
+        event = self._count_for_bases(event, now)
         self._fetch_news(event)
         members = self._swim.members()
         unsent = []
@@ -165,7 +174,7 @@ class SitePlacement(ScalingMachine):
                 case EvictReplica():
                     self._give_up(effect)
                 case HostFound() | NoHostFound():
-                    self._emit(effect)
+                    self._tell_gateway(effect)
                 case _:
                     assert_never(effect)
         is_news |= self.machine.searches.unplaced != self._unplaced
@@ -173,6 +182,19 @@ class SitePlacement(ScalingMachine):
             self._update_models(now)
         for sent in unsent:
             self.step(Answered(sent, None), now)
+
+    def _count_for_bases(self, event: Event, now: float) -> Event:
+        if not isinstance(event, DemandCounted):
+            return event
+        counted, verdicts = self._adapters.for_bases(event, now)
+        for verdict in verdicts:
+            self._emit(verdict)
+        return counted
+
+    def _tell_gateway(self, verdict: HostFound | NoHostFound) -> None:
+        _, mark = split_mark(verdict.label)
+        for told in self._adapters.for_adapters(verdict) if mark else (verdict,):
+            self._emit(told)
 
     def _follow_failures(self) -> bool:
         """Return whether ``list_announced`` may have changed."""

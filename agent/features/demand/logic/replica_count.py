@@ -12,7 +12,7 @@ from typing import Final
 from agent.features.demand.logic.cache import MARGIN
 from agent.features.demand.logic.environment import Label
 from agent.foundation.ids import SiteId
-from agent.wire.placement_messages import ONLY_HERE, Claim, Verdict
+from agent.wire.placement_messages import ONLY_HERE, Claim, Verdict, split_mark
 
 PROMISE_S: Final = 20.0
 """A site that fetches a model repeats its claim several times within this."""
@@ -136,7 +136,7 @@ class ReplicaCount:
 
     def _may_answer_for(self, site: SiteId, held: Claim) -> bool:
         """Whether all requests of a copy would still have a site if it moved to this one."""
-        return all(label != ONLY_HERE and self._allows(label, site) for label in held.sole_for)
+        return all(split_mark(label)[0] != ONLY_HERE and self._allows(label, site) for label in held.sole_for)
 
     def _list_movable(self, *, with_new: bool = False) -> list[SiteId]:
         return [

@@ -14,7 +14,7 @@ from agent.logic.site.models.scaling_machine import Offered, ScalingHost
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Comparison
-from agent.wire.model_inventory import handover_key
+from agent.wire.model_inventory import handover_key, no_adapters_key
 
 SESSION_BYTES: Final = 1 << 20
 PROCESS_BYTES: Final = 80 << 20
@@ -30,6 +30,7 @@ class SiteEnvironment(DemandFleet):
     def __init__(self, host: ScalingHost) -> None:
         super().__init__(host.claims, host.swim, host.identities, host.index, host.versions.shortlists)
         self._versions = host.versions
+        self.own_refusals = frozenset(map(no_adapters_key, host.versions.abilities.engines_without_adapters))
         self._site_models = host.site_models
         self._rollouts = host.rollouts
         self._overrides = host.overrides
@@ -121,7 +122,8 @@ class SiteEnvironment(DemandFleet):
 
     def _list_offered(self) -> dict[str, Offered]:
         deployed = self._rollouts.deployed
-        deployments = [found for found in deployed.of_kind(Deployment) if found.replicas_max and found.is_active]
+        scaled = (found for found in deployed.of_kind(Deployment) if found.replicas_max and found.is_active)
+        deployments = [found for found in scaled if not self._rollouts.find_base_name(found)]  # adapters follow theirs
         keys: defaultdict[str, list[bytes]] = defaultdict(list)
         for version in self._versions.all_versions().values() if deployments else ():
             if not (version.kind.is_attached or version.is_retired or deployed.is_passed_over(version)):
@@ -148,6 +150,10 @@ class SiteEnvironment(DemandFleet):
 
     def _memory_bytes(self, version: ModelVersion) -> int:
         kind = version.kind
+        if kind.is_adapter:
+            return 0  # it is a part of what its base's processes take
+        if self._versions.abilities.has_gpus_for(version):
+            return PROCESS_BYTES  # only its worker; the placer says whether it has room
         if measured := self._measured_bytes.get(model_key(version.name, version.version)):
             return max(measured, version.bytes)  # weights may be mapped, or on a GPU
         if kind.is_shared:
@@ -165,9 +171,13 @@ class SiteEnvironment(DemandFleet):
         return part is not None and part.keeps_previous and part.why_held != UNASKED
 
     def list_announced(self) -> list[bytes]:
-        """Return the ``handover_key`` of each copy that answers no other site now, so that another takes its place."""
+        """Return the ``handover_key`` of each copy that answers no other site now, so that another takes its place.
+
+        While adapters follow demand, ``own_refusals`` are announced too.
+        """
         models = (model for model in self.taken if model in self.offered and self._needs_successor(model))
-        return [handover_key(model_key(model, self.offered[model].version.version)) for model in models]
+        keys = [handover_key(model_key(model, self.offered[model].version.version)) for model in models]
+        return [*keys, *self.own_refusals] if self.marks else keys
 
     def has_failed_to_load(self, model: str) -> bool:
         """Whether the last load of its present version has failed here, also if the copy was given up since."""
@@ -213,6 +223,8 @@ class SiteEnvironment(DemandFleet):
         """Other sites and applications read this, and the text of an error may repeat data."""
         if item.is_put_off or item.is_forbidden or item.unable:
             return item.reason
+        if item.lacks_room:
+            return f"its GPUs have no room (atoll status at {self._place.name} says why)"
         what = "its files cannot be fetched" if item.is_stuck else "it cannot be loaded"
         return f"{what} (atoll status at {self._place.name} says why)"
 
@@ -270,4 +282,5 @@ def _stage_of(item: ModelState) -> CopyStage:
     if item.is_put_off:
         return "paused"
     lacks_server = item.version.kind.needs_upstream and item.is_delayed
-    return "blocked" if item.stage == "refused" or item.is_stuck or lacks_server else "arriving"
+    lacks_gpus = item.lacks_room and not item.in_the_way
+    return "blocked" if item.stage == "refused" or item.is_stuck or lacks_server or lacks_gpus else "arriving"

@@ -19,6 +19,7 @@ from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, Source
 from agent.logic.datasets.index import TOKENS
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.federation.job_spec_causal_lm_keys import COLUMN_KEYS
+from agent.wire.model_kinds import LANGUAGE
 
 PACKAGE: Final = "causal_lm"
 MAIN: Final = '''"""Atoll's recipe causal-lm, with the settings of this job."""
@@ -81,7 +82,7 @@ class TransformersCausalLm(CausalLmRecipe):
         if self.needs_weights(spec) and not any(folder.glob("*.safetensors")):
             mend = "add them with save_pretrained; or, for random weights, set from_scratch = true under [causal_lm]"
             raise UsageError(what, why="it has no weights in safetensors files", mend=mend)
-        if spec.publish and kind not in ARCHITECTURES.values():
+        if spec.publish_as == LANGUAGE.name and kind not in ARCHITECTURES.values():
             raise UsageError(
                 "the job cannot publish its model",
                 why=f"its model_type is {clean(str(kind))}; sites convert {', '.join(sorted(ARCHITECTURES.values()))}",

@@ -40,12 +40,12 @@ _OF_TEXTS: Final = ("pooler_output", "sentence_embedding")
 """Names that exporters give to the vectors."""
 
 
-def encoder_task(path: Path) -> str:
+def encoder_task(path: Path, *, ignores_onnx: bool = False) -> str:
     """Return what the model in a folder of Hugging Face does: ``embedding``, ``rerank``, or empty for anything else.
 
-    A folder with an ONNX file beside ``config.json`` is pushed as that file.
+    A folder with an ONNX file beside ``config.json`` is pushed as that file, unless ``ignores_onnx``.
     """
-    if not path.is_dir() or any(path.glob("[!.]*.onnx")):
+    if not path.is_dir() or (not ignores_onnx and any(path.glob("[!.]*.onnx"))):
         return ""
     if (path / "modules.json").is_file():
         kind = read_json(path / "config_sentence_transformers.json").get("model_type")

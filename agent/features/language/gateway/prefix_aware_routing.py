@@ -1,7 +1,9 @@
 """Finds out how long a request to a language model is, and which sites have read its prompt before."""
 
 import os
+from dataclasses import replace
 
+from agent.drivers.system.clock import monotonic_s
 from agent.features.language.logic.prefix_affinity import PrefixAffinity
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.shared_state import SiteState
@@ -9,7 +11,7 @@ from agent.gateway.forwarding.text_requests import Text, TextRouting
 from agent.logic.routing.text_length import TOKEN_BYTES, TextLength, outline
 from agent.logic.serving.request import header_length
 from agent.logic.serving.token_cost import ANSWER_TOKENS, CHOICES_MAX
-from agent.wire.gateway_control_messages import KNOWN_MAX, LastTextRequest
+from agent.wire.gateway_control_messages import KNOWN_MAX, KnownModel, LastTextRequest
 
 SECRET_BYTES = 16
 
@@ -37,13 +39,31 @@ class PrefixAwareRouting(TextRouting):
             min(answer, found.answer_max or answer) * min(found.answers, CHOICES_MAX),
             {site: size // TOKEN_BYTES for site, size in self._affinity.find(beginnings).items()},
         )
+        if request.model.base_key:
+            length = self._with_load_time(length, request.model)
         texts.pop(key, None)
-        texts[key] = LastTextRequest(key, length.prompt, length.answer, tuple(length.known.items()))
+        known = tuple(length.known.items())
+        texts[key] = LastTextRequest(key, length.prompt, length.answer, known, length.load_us, tuple(length.loaded))
         if len(texts) > KNOWN_MAX:
             del texts[next(iter(texts))]
-        return Text(length, beginnings)
+        return Text(length, beginnings, key if request.model.base_key else b"")
+
+    def _with_load_time(self, length: TextLength, adapter: KnownModel) -> TextLength:
+        """Of this site it is known whether the adapter is in the engine's memory, and of others guessed."""
+        view = self._state.view
+        loaded, load_us = self._state.router.adapters.find(adapter.key, adapter.base_key, monotonic_s())
+        loaded.discard(view.site)
+        local = view.local.get(adapter.key)
+        if local is not None and not local.load_us:
+            loaded.add(view.site)
+        elif local is not None:
+            load_us = local.load_us
+        load_us = load_us or view.adapter_load_us(adapter.base_key)
+        return replace(length, load_us=load_us, loaded=frozenset(loaded)) if load_us else length
 
     def answered(self, text: Text, served_by: str) -> None:
-        """Remember which site has read the prompt."""
+        """Remember which site has read the prompt, and has loaded the adapter."""
         if (site := self._state.view.site_named(served_by)) is not None:
             self._affinity.add(text.beginnings, site)
+            if text.adapter:
+                self._state.router.adapters.answered(text.adapter, site, monotonic_s())

@@ -1,1 +1,1 @@
-"""Pushes GGUF files, and checks the servers in ``[upstreams]``."""
+"""Pushes GGUF files, folders for engines and adapters, and checks the servers in ``[upstreams]``."""

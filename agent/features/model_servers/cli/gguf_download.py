@@ -26,7 +26,7 @@ class ServedGgufDownload(GgufDownload):
     def wants_projector(self, options: PushOptions) -> bool:
         """See ``GgufDownload``."""
         own = options.get(GgufOptions)
-        return not (own.projector or own.convert or options.golden or options.precision)
+        return not (options.kind or own.projector or own.convert or options.golden or options.precision)
 
     def find_projector(self, name: str, names: Collection[str]) -> str:
         """See ``GgufDownload``."""

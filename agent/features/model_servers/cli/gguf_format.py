@@ -1,6 +1,5 @@
 """Decides whether a GGUF model is published as it is, for llama-server, or converted so that all sites can serve it."""
 
-import base64
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
@@ -9,7 +8,7 @@ from typing import Final
 
 from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push, check_no_wheels
 from agent.cli.models.model_files import ModelFile
-from agent.cli.models.push_documents import draft_documents, present_deployment
+from agent.cli.models.push_documents import plan_sites, present_deployment
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.catalog_document_submission import find_body
@@ -18,10 +17,12 @@ from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.features.language.cli.language_conversion import GOLDEN, converted
 from agent.features.model_servers.cli.gguf_files import check_sizes, is_gguf, open_gguf
+from agent.features.model_servers.drivers.gguf_header import read_header, task_of
+from agent.features.model_servers.logic.base_outlines import list_base_names, outline_gguf
 from agent.foundation.errors import UsageError
-from agent.wire.answers.publishing import ChangePlans, PresentDeployment
-from agent.wire.catalog_documents import ModelVersion
-from agent.wire.documents.kinds import BODIES
+from agent.logic.serving.language_tasks import GENERATE
+from agent.wire.answers.publishing import PresentDeployment
+from agent.wire.catalog_documents import BaseOutline, ModelVersion
 from agent.wire.model_kinds import GGUF, LANGUAGE, ModelKind
 
 Files = tuple[ModelFile, ...]
@@ -63,7 +64,16 @@ def _prepare(push: Push) -> PreparedModel:
     check_no_wheels(options)
     model = gguf_model(push.client, options, lambda path: converted(path, push.report_comparison, options.precision))
     kind, files, can_be_tried = push.stack.enter_context(model)
-    return PreparedModel(kind, files, GOLDEN, can_be_tried=can_be_tried)
+    outline = _read_outline(options, files) if kind is GGUF else None
+    return PreparedModel(kind, files, GOLDEN, can_be_tried=can_be_tried, outline=outline)
+
+
+def _read_outline(options: PushOptions, files: Files) -> BaseOutline:
+    headers = (read_header(file.content.fileno()) for file in files)
+    parts = [header for header in headers if not header.is_projector]
+    shapes = {name: shape for part in parts for name, shape in zip(part.tensors, part.shapes, strict=True)}
+    names = list_base_names(options.source, Path(files[0].name).name, str(parts[0].values.get("general.name", "")))
+    return outline_gguf(parts[0].architecture, names, shapes, generates=task_of(parts) == GENERATE)
 
 
 @contextmanager
@@ -144,9 +154,7 @@ def _note_gaps(options: PushOptions, sites: Sites, this_site: str) -> None:
 
 def _sites(client: AdminClient, options: PushOptions) -> Sites:
     placed = PresentDeployment.read(client.get("/1/publishing", model=options.name))
-    version, deployment = draft_documents(client, options, GGUF)
-    bodies = [base64.b64encode(BODIES.pack(body)).decode() for body in (version.as_kind(GGUF), deployment)]
-    (plan,) = ChangePlans.read(client.post("/1/publishing/plan", {"bodies": bodies})).plans
+    plan = plan_sites(client, options, GGUF)
     present = present_deployment(placed)
     numbers = filter(None, (options.version, present and present.version))
     known = (find_body(client, ModelVersion, "model", f"{options.name}:{number}") for number in numbers)

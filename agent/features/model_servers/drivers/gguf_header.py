@@ -26,6 +26,8 @@ class GgufHeader:
 
     values: Mapping[str, Any]
     tensors: tuple[str, ...]
+    shapes: tuple[tuple[int, ...], ...] = ()
+    """Of the tensors, as ``GgufTensor.shape``."""
 
     @property
     def architecture(self) -> str:
@@ -105,4 +107,5 @@ def read_header(descriptor: int) -> GgufHeader:
     last_tensor_at = table.end + max((tensor.offset for tensor in table.tensors), default=0)
     if last_tensor_at > size:
         raise Malformed(f"it is cut off: it has {size:,} bytes, and needs more than {last_tensor_at:,}")
-    return GgufHeader(table.values, tuple(tensor.name for tensor in table.tensors))
+    names = tuple(tensor.name for tensor in table.tensors)
+    return GgufHeader(table.values, names, tuple(tensor.shape for tensor in table.tensors))

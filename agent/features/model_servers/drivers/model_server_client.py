@@ -71,6 +71,7 @@ class Software(Enum):
     SGLANG = "SGLang"
     LLAMA_CPP = "llama-server"
     OLLAMA = "Ollama"
+    TRANSFORMERS = "transformers serve"
     OTHER = "other"
 
 

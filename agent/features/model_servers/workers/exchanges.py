@@ -13,7 +13,9 @@ from agent.features.model_servers.drivers.model_server_client import OK, ModelSe
 from agent.features.model_servers.logic.server_liveness import ServerLiveness
 from agent.features.model_servers.workers.answer_assembly import AnswerAssembly
 from agent.features.model_servers.workers.probe_requests import ProbeRequest, ServerRequest
+from agent.features.model_servers.workers.served_model import ServedModel
 from agent.features.model_servers.workers.server_pool import Turn
+from agent.features.model_servers.workers.stop_removal import StopRemoval
 from agent.foundation.errors import AtollError, Unreachable
 from agent.logic.serving.error_responses import status_of
 from agent.logic.serving.request import InferRequest
@@ -37,7 +39,9 @@ class Attempt:
     may_move: bool
     """Whether the request may go to another server if this one answers with an error."""
     takes_binary: bool
+    model: ServedModel
     software: Software = Software.OTHER
+    stop_removal: StopRemoval | None = None
     sent: ServerRequest | None = None
     status: int = 0
     """Of the server's latest answer."""
@@ -46,6 +50,8 @@ class Attempt:
     is_gone: bool = False
     """The server lacks the model or the path, or has ``OWN_TROUBLE``; the request is not to blame."""
     is_cut_off: bool = False
+    start: int = 0
+    """As in ``Admission``; 0 for an upstream."""
     is_final: bool = False
     """Whether the answer has begun, so that no other server may be tried."""
     failure: str = "its answers break off or report an error"

@@ -18,7 +18,6 @@ from agent.features.language.logic.translation.answer_blocks import KEEPALIVE
 from agent.features.language.logic.translation.routes import NATIVE
 from agent.features.model_servers.drivers.http_response_reader import ResponseReader
 from agent.features.model_servers.workers.answer_assembly import AnswerAssembly
-from agent.features.model_servers.workers.answer_writing import AnswerWriter
 from agent.features.model_servers.workers.error_redaction import redact
 from agent.features.model_servers.workers.exchanges import (
     AnswerTooLarge,
@@ -68,7 +67,6 @@ class ServerAnswers:
         self,
         pool: ServerPool,
         model: str,
-        writer: AnswerWriter,
         loop: StreamLoop,
         *,
         is_upstream: bool,
@@ -77,7 +75,6 @@ class ServerAnswers:
         """``on_last`` is called just before the last piece of an answer is sent."""
         self._pool = pool
         self._model = model
-        self._writer = writer
         self._loop = loop
         self._is_upstream = is_upstream
         self._on_last = on_last
@@ -170,6 +167,8 @@ class ServerAnswers:
         """Return the text of an error as the application may see it."""
         listing = self._pool.listing(attempt.server)
         request = attempt.sent.body if attempt.sent else b""
+        if attempt.model.shown_name:
+            text = text.replace(attempt.model.name_at_server, attempt.model.shown_name)
         return redact(text, attempt.server, listing.models if listing else (), self._model, request)
 
     def _move_on_error(self, attempt: Attempt, status: int) -> None:
@@ -321,7 +320,9 @@ class ServerAnswers:
         if is_last and reading.is_blank and expects_text(exchange.content):
             reading.error_status = BAD_GATEWAY
             exchange.attempt.failure = "its answers are empty"
-        written: dict[str, Any] = {"written": text.decode("utf-8", "replace")}
+        if (removal := exchange.attempt.stop_removal) is not None and text is not KEEPALIVE:
+            text = removal.rewrite(text)
+        written: dict[str, Any] = {"written": exchange.attempt.model.show_name(text).decode("utf-8", "replace")}
         if exchange.is_native:
             written[NATIVE] = True
         self._send(exchange, written, is_last=is_last, is_keepalive=text is KEEPALIVE)
@@ -344,7 +345,7 @@ class ServerAnswers:
             if not reading.error_status:
                 exchange.activity.note_progress(work.ended_at)
             self._on_last(work, ran)  # before the conversation's next question can come
-        self._writer.send(work, attempt.request, content, ran, is_last=is_last)
+        attempt.model.writer.send(work, attempt.request, content, ran, is_last=is_last)
 
 
 def _may_wait_for_end(exchange: Exchange) -> bool:

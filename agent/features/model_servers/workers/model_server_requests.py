@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import replace
 from functools import lru_cache, partial
 from http.client import HTTPException
@@ -40,25 +41,26 @@ from agent.features.model_servers.workers.exchanges import (
 )
 from agent.features.model_servers.workers.idle_connections import IdleConnections
 from agent.features.model_servers.workers.llama_server_errors import find_mistake
-from agent.features.model_servers.workers.llama_server_slots import Lease, LlamaServerSlots
 from agent.features.model_servers.workers.model_server_answers import NOT_TAKEN, PATHS, ServerAnswers, status_for_client
 from agent.features.model_servers.workers.probe_requests import ERROR_BYTES_MAX, NO_ROUTE, ServerRequest, start_trials
 from agent.features.model_servers.workers.progress import is_at_work, start_probe
 from agent.features.model_servers.workers.request_watch import FEW_SLOTS, SERVERS_KNOWN_MAX, RequestWatch
+from agent.features.model_servers.workers.served_model import AdapterUnanswered, Admission, ManagedServer, ServedModel
 from agent.features.model_servers.workers.server_pool import ServerPool, Turn
 from agent.features.model_servers.workers.server_tokenizer import check_token_ids
+from agent.features.model_servers.workers.stop_removal import StopRemoval
 from agent.features.model_servers.workers.stop_sequences import StopSequences
 from agent.features.model_servers.workers.stream_loop import StreamLoop
 from agent.features.model_servers.workers.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
 from agent.logic.serving.error_responses import SERVER_ERROR, UNAVAILABLE
 from agent.logic.serving.fair_queue import NO_SALT
-from agent.logic.serving.language_interface import TAKES_BINARY, UPSTREAM
+from agent.logic.serving.language_interface import TAKES_BINARY
 from agent.logic.serving.language_tasks import EMBED
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.request import InferRequest
 from agent.logic.serving.request_endings import Ending, ending_of
-from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import Work
@@ -89,16 +91,7 @@ class ServerRequests:
     """Answers requests with one model of the server."""
 
     def __init__(
-        self,
-        pool: ServerPool,
-        model: str,
-        signature: Signature,
-        site: str,
-        *,
-        on_unreachable: Callable[[], None] = lambda: None,
-        prepare: Callable[[dict[str, Any]], None] = lambda _: None,
-        on_cut_off: Callable[[], None] = lambda: None,
-        slots: LlamaServerSlots | None = None,
+        self, pool: ServerPool, model: str, signature: Signature, site: str, engine: ManagedServer | None = None
     ) -> None:
         """Prepare to answer.
 
@@ -107,34 +100,22 @@ class ServerRequests:
             model: its name there.
             signature: as ``language_signature`` returns it.
             site: this site's name, for answers.
-            on_unreachable: called when the server does not answer.
-            prepare: changes a request before it is passed on, or raises.
-            on_cut_off: called when the server has dropped a request, which still counts as running.
-            slots: those of a llama-server that this site runs.
+            engine: set if this site runs the server.
         """
         self._pool = pool
         self._model = model
-        self._on_unreachable = on_unreachable
-        self._prepare, self._on_cut_off = prepare, on_cut_off
-        self._is_upstream = UPSTREAM in dict(signature.notes)
+        self._engine = engine
+        self._served = ServedModel(model, AnswerWriter(signature, site))
+        self._is_upstream = engine is None
         """Whether the operator runs the server. Any other gets no request in the client's API."""
         self._stream_usage = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: StreamUsage())
         self._salt_support = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: SaltSupport())
         self._logged_at = -math.inf
-        self._slots = slots
-        self._leases: dict[int, Lease] = {}
-        """By the id of their ``Work``."""
         self._answered_paths: set[str] = set()
         self._connections = IdleConnections()
         self.loop = StreamLoop(lambda works: handle_requests(works, signature, self._answer))
-        self._answers = ServerAnswers(
-            pool,
-            model,
-            AnswerWriter(signature, site),
-            self.loop,
-            is_upstream=self._is_upstream,
-            on_last=self._give_back_slot,
-        )
+        on_last = (lambda _work, _ran: None) if engine is None else engine.note_answered
+        self._answers = ServerAnswers(pool, model, self.loop, is_upstream=self._is_upstream, on_last=on_last)
         self.watch = RequestWatch(pool, model, self._answers, self._connections)
 
     def start(self) -> None:
@@ -155,7 +136,7 @@ class ServerRequests:
             is_dropped = isinstance(error, Unreachable | OSError | HTTPException) and not isinstance(error, NotTaken)
             if is_dropped and not work.is_over:
                 attempt.is_cut_off = True
-                self._on_cut_off()
+                self._tell_engine(exchange)
             if exchange.silent_s:
                 raise _timed_out(exchange) from None
             raise
@@ -171,12 +152,12 @@ class ServerRequests:
             raise UsageError("the request is not a JSON object")
         if content.get("stream"):
             content["stream"] = True  # the gateway also takes 1 for that
-        self._prepare(content)
         attempts: list[Attempt] = []
-        if self._slots is not None:
-            self._leases[id(work)] = self._slots.take(content, work.ring.turn.cache_salt, lambda: work.is_over)
         try:
-            self._try_servers(work, request, content, attempts)
+            if self._engine is None:
+                self._try_servers(work, request, content, attempts, Admission(self._served, 0))
+            else:
+                self._try_engine(self._engine, work, request, content, attempts)
         except AtollError as error:
             if not attempts:
                 raise
@@ -185,8 +166,39 @@ class ServerRequests:
                 work.fail(error, self._estimate_given_up(attempts[-1], ran))
             else:
                 work.fail(self._redact(attempts[-1], error), ran)
-        finally:
-            self._give_back_slot(work, attempts[-1].ran if attempts else NOT_RUN)
+
+    def _try_engine(
+        self, engine: ManagedServer, work: Work, request: InferRequest, content: dict[str, Any], attempts: list[Attempt]
+    ) -> None:
+        """Ask the engine; if it ends before the answer has begun, ask once more when it is back.
+
+        Only once, because the request may be what ends it.
+        """
+        lost_at = 0
+        while True:
+            spelt = deepcopy(content) if not lost_at else content
+            start = 0
+            try:
+                with engine.admit(work, request, spelt, lost_at) as admission:
+                    start = admission.start
+                    self._try_servers(work, request, spelt, attempts, admission)
+            except Unreachable as error:
+                start = error.start if isinstance(error, AdapterUnanswered) else start
+                has_begun = bool(attempts) and attempts[-1].is_final
+                if lost_at or has_begun or not start or not engine.has_lost(start):
+                    raise
+                lost_at = start
+            else:
+                return
+
+    def _tell_engine(self, exchange: Exchange) -> None:
+        """Report a request that was cut off, or has timed out."""
+        if self._engine is None:
+            return
+        if not exchange.silent_s:
+            self._engine.note_cut_off()
+        elif exchange.activity.progress_at < time.monotonic() - self.watch.timeouts.between_tokens_s:
+            self._engine.note_hang(exchange.attempt.start)
 
     def _redact(self, attempt: Attempt, error: AtollError) -> AtollError:
         """Return an error as the application may see it, and log a server's failure for the operator."""
@@ -224,11 +236,9 @@ class ServerRequests:
             ran = replace(ran, prompt_tokens=exchange.estimate_prompt(), is_estimate=True)
         return replace(ran, run_us=attempt.ran.run_us)
 
-    def _give_back_slot(self, work: Work, ran: RunStats) -> None:
-        if self._slots is not None and (lease := self._leases.pop(id(work), None)):
-            self._slots.give_back(lease, has_run=ran.answer_tokens > 0)
-
-    def _try_servers(self, work: Work, request: InferRequest, content: dict[str, Any], attempts: list[Attempt]) -> None:
+    def _try_servers(
+        self, work: Work, request: InferRequest, content: dict[str, Any], attempts: list[Attempt], admission: Admission
+    ) -> None:
         """Ask one server after the other until one answers, and append each attempt."""
         application = work.ring.turn.cache_salt.hex()
         is_stream = content.get("stream") is True
@@ -243,7 +253,15 @@ class ServerRequests:
             earlier += (turn,)
             tried += (turn.host,)
             attempt = Attempt(
-                work, request, turn.host, tried, turn, may_move=failures + 1 < FAILURES_MAX, takes_binary=takes_binary
+                work,
+                request,
+                turn.host,
+                tried,
+                turn,
+                may_move=failures + 1 < FAILURES_MAX,
+                takes_binary=takes_binary,
+                model=admission.model,
+                start=admission.start,
             )
             attempts.append(attempt)
             try:
@@ -271,8 +289,8 @@ class ServerRequests:
 
     def _try(self, attempt: Attempt, content: dict[str, Any]) -> None:
         task = content.pop("task", "")
-        attempt.software = self._pool.vet(attempt.server).software if self._is_upstream else Software.LLAMA_CPP
-        is_llama_cpp = not self._is_upstream
+        attempt.software = self._pool.vet(attempt.server).software if self._engine is None else self._engine.software
+        is_llama_cpp = not self._is_upstream and attempt.software is Software.LLAMA_CPP
         if self._is_upstream and (original := read_original(task)) is not None:
             path, given, untranslated = original
             task = ROUTES[path].task(content)
@@ -288,9 +306,7 @@ class ServerRequests:
         path = PATHS.get(str(task), CHAT if "messages" in content else "/completions")
         if path != CHAT and self._ignores_salt(attempt, path, content):  # there is no other route for such a request
             self._log(f"applications share the prompt cache of {attempt.server.label} at {path}: {IGNORES_SALT}")
-        stop = None
-        if task == NAME_STOP and is_llama_cpp:
-            stop = StopSequences(content, read_stop(content.get("stop")))
+        stop = _follow_stop(attempt, content, must_name=task == NAME_STOP and is_llama_cpp)
         ask = partial(self._ask, attempt, path, content, is_count=task == COUNT, stop=stop)
         if path not in PATHS.values() and lacks_usage(content):
             ask = partial(self._ask_with_usage, attempt, path, content)
@@ -343,7 +359,7 @@ class ServerRequests:
 
     def _ignores_salt(self, attempt: Attempt, path: str, content: dict[str, Any]) -> bool:
         """Whether the request needs a salt that its server reads in a chat completion, but not at this path."""
-        if attempt.software not in READ_SALTS or path not in TEST_REQUESTS:
+        if not self._is_upstream or attempt.software not in READ_SALTS or path not in TEST_REQUESTS:
             return False
         if attempt.work.ring.turn.cache_salt == NO_SALT and content.get(CACHE_SALT) is None:
             return False
@@ -352,6 +368,8 @@ class ServerRequests:
     def _ask(self, attempt: Attempt, path: str, content: dict[str, Any], **options: Any) -> bool:
         """As ``_send``, with the tenant's cache salt if the server takes that."""
         salt = attempt.work.ring.turn.cache_salt
+        if not self._is_upstream and attempt.software in READ_SALTS:
+            return self._send(attempt, path, add_salt(content, salt + attempt.model.salt), **options)
         if content.get(CACHE_SALT) is not None:  # a client that asks for separation is not answered without it
             return self._send(attempt, path, add_salt(content, salt), **options)
         support = self._salt_support(attempt.server, path)
@@ -383,7 +401,7 @@ class ServerRequests:
         Raises:
             Terminated: the request is over.
         """
-        content["model"] = self._model
+        content["model"] = attempt.model.name_at_server
         reading = reading or AnswerReading()
         if may_have_several(content):
             reading.several = SeveralChoices(content)
@@ -433,10 +451,7 @@ class ServerRequests:
         except (AtollError, OSError, HTTPException) as error:
             if work.is_over:
                 raise Terminated("the request is over") from None
-            found = error if isinstance(error, AtollError) else server.unreachable(error)
-            if isinstance(found, Unreachable):
-                self._on_unreachable()
-            raise found from None
+            raise error if isinstance(error, AtollError) else server.unreachable(error) from None
         self.watch.wake()  # it closes the idle connection
         return is_answered
 
@@ -463,6 +478,8 @@ class ServerRequests:
             with exchange.writing:
                 self._answers.write(exchange, orjson.dumps({"usage": {"prompt_tokens": tokens}}))
             return
+        if status >= SERVER_ERROR and self._engine is not None and self._engine.has_lost(attempt.start):
+            raise Unreachable(f"{attempt.software.value} has failed", mend="the site starts it again; ask again")
         is_overload = error.is_overload or (status == UNAVAILABLE and bool(retry_after))
         attempt.is_gone = status in OWN_TROUBLE or self._is_gone(exchange.path, status)
         attempt.failure = f"the model server at {attempt.server.label} answers with status {status}"
@@ -475,6 +492,13 @@ class ServerRequests:
     def _is_gone(self, path: str, status: int) -> bool:
         """The site chooses model and path. A client is to blame only if it wants another task than the model has."""
         return status in NO_ROUTE and (path in self._answered_paths or not self._answered_paths)
+
+
+def _follow_stop(attempt: Attempt, content: dict[str, Any], *, must_name: bool) -> StopSequences | None:
+    """Look for the request's stop sequences in the answer, if its server leaves them in or does not name them."""
+    if attempt.software is Software.TRANSFORMERS and content.get("stop"):
+        attempt.stop_removal = StopRemoval(read_stop(content["stop"]))
+    return StopSequences(content, read_stop(content.get("stop"))) if must_name else None
 
 
 def _check_salt(response: ResponseReader, support: SaltSupport | None) -> bytes:

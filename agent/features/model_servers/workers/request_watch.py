@@ -38,7 +38,7 @@ HEDGE_BACKOFF: Final = 4
 """If a hedge was no quicker, the next follows after this many times the request's wait so far."""
 SERVERS_KNOWN_MAX: Final = 1024
 """Servers, or their paths, of which something is remembered; addresses come and go."""
-FEW_SLOTS: Final = (Software.OLLAMA, Software.LLAMA_CPP)
+FEW_SLOTS: Final = (Software.OLLAMA, Software.LLAMA_CPP, Software.TRANSFORMERS)
 """Servers that run one or a few requests at a time. A probe would displace a conversation from their cache, so they
 stream whole answers instead, where they can."""
 

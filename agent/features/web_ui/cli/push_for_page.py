@@ -11,6 +11,7 @@ import json
 import os
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TextIO
 
 from agent.cli import parser
@@ -24,6 +25,9 @@ from agent.logic.identity.document_signing import check_names
 from agent.wire.answers.catalog import SubmittedDocument
 from agent.wire.catalog_documents import Body
 from agent.wire.documents.kinds import BODIES
+
+FOLDER_NAME = "--folder-name="
+"""Says what an uploaded directory was called, by which an adapter knows its base."""
 
 
 class PageSigner:
@@ -55,9 +59,10 @@ def main(arguments: Sequence[str]) -> int:
     """Push with the command's own options, and return its exit code."""
     page = PageSigner(os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="ascii"))
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
-    args = parser.parse(["model", "push", *arguments])
+    source = next((word.removeprefix(FOLDER_NAME) for word in arguments if word.startswith(FOLDER_NAME)), None)
+    args = parser.parse(["model", "push", *(word for word in arguments if not word.startswith(FOLDER_NAME))])
     try:
-        push_model(read_push_options(args), command_caller(args), page)
+        push_model(replace(read_push_options(args), source=source), command_caller(args), page)
     except Exception as error:  # noqa: BLE001 - the page shows it, as the command would
         if not isinstance(error, AtollError):
             unexpected_errors.show_traceback(error)

@@ -33,7 +33,7 @@ def seems_hung(request: Request, attempt: Attempt, situation: RoutingContext, no
     if text is None:
         return True
     # A server may show nothing of an answer until all of it is written. Its other answers show that it works.
-    if not request.is_stream and health.is_at_work(attempt.health, now):
+    if not request.is_stream and situation.router.latency.is_at_work(attempt.health, now):
         return False
     allowed_s = PROMPT_FACTOR * _reading_s(request, text, attempt, situation)
     return now - attempt.started_at >= min(allowed_s, (request.deadline - attempt.started_at) / 2)
@@ -41,9 +41,9 @@ def seems_hung(request: Request, attempt: Attempt, situation: RoutingContext, no
 
 def _reading_s(request: Request, text: TextLength, attempt: Attempt, situation: RoutingContext) -> float:
     """Return the time that the attempt's site is expected to take for the prompt."""
-    key, prompt = request.routing.model.key, replace(text, answer=0)
+    prompt = replace(text, answer=0)
     if isinstance(attempt.target, Forward) and attempt.target.site.remote is not None:
-        site = attempt.target.site.with_text(prompt, attempt.target.site.remote.served(key))
+        site = attempt.target.site.with_text(prompt, attempt.target.site.remote.times_of(request.routing.model))
     else:
         site = situation.eligibility(replace(request.routing, text=prompt))
     return site.service_us / 1e6

@@ -35,7 +35,11 @@ class BlobLocationHints:
         """
         job = self._publisher(version)
         origins = (*_named(version.origin), *(() if job is None else self._keepers(job)))
-        fetchers = [] if is_alone else in_order(f"{version.name}:{version.version}", self._wanting(version, job))
+        wanting = [] if is_alone else self._wanting(version, job)
+        if wanting and version.kind.is_adapter:  # a site without the base would be waited for in vain
+            with_base = {self._swim.record.site, *self._versions.bases.list_hosts(version.base_name)}
+            wanting = [site for site in wanting if site in with_base]
+        fetchers = in_order(f"{version.name}:{version.version}", wanting)
         holders = partial(self._serving, model_key(version.name, version.version))
         return LocationHints(
             version.residency,

@@ -3,8 +3,9 @@
 The site remembers what it has last served, so a handover also outlasts a restart.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import Final
 
 from agent.foundation.frozen_struct import Struct
@@ -13,6 +14,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.catalog.deployment_site_matching import Placement, SiteProperties, selects
 from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.swim import Swim
+from agent.logic.site.models.adapter_bases import AdapterBases, DeployedAdapter
 from agent.logic.site.models.replica_shortlists import ReplicaShortlists
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
@@ -57,19 +59,28 @@ class Handovers:
     """The handovers of one site."""
 
     def __init__(
-        self, place: SiteProperties, swim: Swim, identities: KnownIdentities, shortlists: ReplicaShortlists
+        self,
+        place: SiteProperties,
+        swim: Swim,
+        identities: KnownIdentities,
+        shortlists: ReplicaShortlists,
+        bases: AdapterBases,
     ) -> None:
         self._place = place
         self._swim = swim
         self._identities = identities
         self._shortlists = shortlists
+        self._bases = bases
         self._running: dict[str, _Handover] = {}
         self.kept: dict[str, Move] = {}
         """By model."""
         self._wake_at = NEVER
 
-    def update(self, moves: Iterable[Move], now: float) -> None:
-        """Decide which of the moved models stay."""
+    def update(
+        self, moves: Iterable[Move], list_adapters: Callable[[], Mapping[str, Sequence[DeployedAdapter]]], now: float
+    ) -> None:
+        """Decide which of the moved models stay; ``list_adapters`` gives the adapters of each model."""
+        adapters = cache(list_adapters)
         before = self._running
         self._running = {}
         self.kept = {}
@@ -77,7 +88,7 @@ class Handovers:
         for move in moves:
             model = move.served.name
             handover = before.get(model) or _Handover(now)
-            if now < (ends_at := self._end_of(move, handover, now)):
+            if now < (ends_at := self._end_of(move, adapters().get(model, ()), handover, now)):
                 self._running[model] = handover
                 self.kept[model] = move
                 pause_s = min(max((now - handover.began_at) / 30, LOOK_S), LOOK_S_MAX)
@@ -95,6 +106,12 @@ class Handovers:
         """Whether another site takes over this site's copy if this site is drained."""
         return bool(deployment.replicas) and any(self._find_successors(deployment, version))
 
+    def is_adapter_moved_by_drain(self, adapter: DeployedAdapter, base: Deployment, version: ModelVersion) -> bool:
+        """Whether a site that takes over this ``version`` of the base model is to serve the adapter too."""
+        candidates, groups = self._shortlists.candidates(), self._identities.groups
+        successors = self._find_successors(base, version) if base.replicas else ()
+        return any(adapter.allows(candidates[site], groups) for site in successors)
+
     def list_stranded(self, now: float) -> list[str]:
         """Return the models whose handover cannot end, as after a misspelt name."""
         return sorted(model for model, handover in self._running.items() if now > handover.stranded_at + STRANDED_S)
@@ -103,7 +120,7 @@ class Handovers:
         """When ``update`` is due."""
         return self._wake_at
 
-    def _end_of(self, move: Move, handover: _Handover, now: float) -> float:
+    def _end_of(self, move: Move, adapters: Sequence[DeployedAdapter], handover: _Handover, now: float) -> float:
         placement = move.placement
         deployment = placement.deployment
         members = self._swim.members()
@@ -113,9 +130,12 @@ class Handovers:
             return now  # the operator's limit, as on power, must not wait for a site that does not exist
 
         handover.stranded_at = NEVER if successors else min(handover.stranded_at, now)
-        ready = sum(members[site].state == "alive" and key in members[site].ready for site in successors)
-        handover.first_ready_at = min(handover.first_ready_at, now) if ready else NEVER
-        is_complete = ready >= max(self._count_awaited(move, len(successors)), 1)
+        ready = [site for site in successors if members[site].state == "alive" and key in members[site].ready]
+        copies = self._list_adapter_copies(adapters, ready)
+        is_answered = bool(ready) and all(has for has, _ in copies)
+        handover.first_ready_at = min(handover.first_ready_at, now) if is_answered else NEVER
+        has_adapters = not any(lacks for _, lacks in copies) or now >= handover.first_ready_at + PATIENCE_S
+        is_complete = is_answered and has_adapters and len(ready) >= max(self._count_awaited(move, len(successors)), 1)
         handover.all_ready_at = min(handover.all_ready_at, now) if is_complete else NEVER
         ends_at = handover.all_ready_at + NEWS_S + len(members) / NEWS_SITES_PER_S
 
@@ -127,16 +147,32 @@ class Handovers:
             handover.began_at = now
         return max(ends_at, handover.began_at + LINGER_S)
 
+    def _list_adapter_copies(
+        self, adapters: Sequence[DeployedAdapter], ready: Sequence[SiteId]
+    ) -> list[tuple[bool, bool]]:
+        """For each adapter that one of these sites is to serve: whether any has it, and whether any lacks it."""
+        members, candidates = self._swim.members(), self._shortlists.candidates()
+        served = {site: members[site].ready for site in ready}
+        found = []
+        for adapter in adapters:
+            keys = adapter.keys
+            allowed = [site for site in served if adapter.allows(candidates[site], self._identities.groups)]
+            has_it = [not keys.isdisjoint(served[site]) for site in allowed]
+            if has_it:
+                found.append((any(has_it), not all(has_it)))
+        return found
+
     def _find_successors(self, deployment: Deployment, version: ModelVersion) -> Iterator[SiteId]:
         members = self._swim.members()
         if deployment.replicas and not deployment.replicas_max:
             chosen = self._shortlists.of(deployment, version)
             return (candidate.site for candidate in chosen if candidate.site in members)
         key = model_key(deployment.model, version.version)
+        among = set(self._bases.list_hosts(version.base_name)) if version.kind.is_adapter else members
         return (
             site
             for site, candidate in self._shortlists.candidates().items()
-            if site in members
+            if site in among
             and candidate.is_taking
             and not candidate.declines(key)
             and selects(deployment, version.residency, candidate.place, self._identities.groups)
@@ -148,4 +184,4 @@ class Handovers:
             return min(deployment.replicas, successors)
         kind = move.successor.kind
         # Only the sites know which of them meet such needs.
-        return 1 if deployment.asks_for_hardware or kind.needs_upstream or kind.needs_llama_server else successors
+        return 1 if deployment.asks_for_hardware or kind.needs_upstream or kind.engine else successors

@@ -9,6 +9,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.state_machine_interface import NEVER
+from agent.logic.catalog.deployment_site_matching import SiteResources
 from agent.logic.site.models.lifecycle import SiteModels
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
@@ -26,12 +27,11 @@ _OUT_OF_MEMORY = ("memory", "bad_alloc")
 class InterimVersions:
     """Remembers the last version of each model that has answered here, and says which of them are needed."""
 
-    def __init__(self, stored: Iterable[ModelVersion], models: SiteModels, memory_bytes: int) -> None:
-        """``memory_bytes``: of this machine; 0 if unknown."""
+    def __init__(self, stored: Iterable[ModelVersion], models: SiteModels, resources: SiteResources) -> None:
         self._stored = {version.name: version for version in stored}
         self._last_served = dict(self._stored)
         self._models = models
-        self._memory_bytes = memory_bytes
+        self._resources = resources
         self._retry_at: dict[bytes, float] = {}
         """When to load a version again that did not fit beside its stand-in; ``NEVER`` once that has been done."""
         self._awaited: dict[bytes, ModelVersion] = {}
@@ -93,8 +93,10 @@ class InterimVersions:
         successor = self._models.items.get(key)
         if successor is None or successor.stage == "fetching" or successor.unable:
             return False
+        if self._resources.has_gpus_for(last) or self._resources.has_gpus_for(successor.version):
+            return False  # ``version_switches`` makes room on the GPUs
         if successor.stage != "refused":
-            is_too_large = 0 < MEMORY_SHARE * self._memory_bytes < last.bytes + successor.version.bytes
+            is_too_large = 0 < MEMORY_SHARE * self._resources.memory_bytes < last.bytes + successor.version.bytes
             return is_too_large or key in self._retry_at
         if any(word in successor.reason for word in _OUT_OF_MEMORY):
             return self._retry_at.setdefault(key, now + UNLOADING_S) != NEVER

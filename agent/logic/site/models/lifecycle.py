@@ -4,7 +4,7 @@ Crashes of the model worker are counted per model in the database. After ``CRASH
 is quarantined, so that it does not take the whole site down.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Literal
@@ -26,12 +26,21 @@ from agent.logic.site.site_events_and_effects import (
 )
 from agent.logic.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import ModelVersion
-from agent.wire.gateway_control_messages import BEING_FETCHED, BEING_LOADED, BEING_READ, model_key
+from agent.wire.gateway_control_messages import (
+    BEING_FETCHED,
+    BEING_LOADED,
+    BEING_READ,
+    WAITS_FOR_BASE,
+    base_key,
+    model_key,
+)
 from agent.wire.membership_records import Condition, Device
 
 CRASHES_MAX = 3
 RETRY = Backoff(first_s=0.5, max_s=30.0)
 
+ADAPTER_FETCHES_MAX = 32
+"""A base model may bring thousands of adapters, and to begin all their searches at once would take seconds."""
 REASON_CHARS_MAX = 400
 STUCK_AFTER = 4
 """Failed fetches, some seconds apart; by then a full disk has had time to be cleared."""
@@ -59,6 +68,8 @@ class ModelState:
     service_us: int = 0
     token_times: tuple[int, int] = (0, 0)
     """Microseconds that a language model takes for a token of the prompt, and for one of the answer."""
+    load_us: int = 0
+    """See ``AdapterLoadTimes``."""
     failures: int = 0
     retry_at: float = 0.0
     unable: str = ""
@@ -80,6 +91,22 @@ class ModelState:
     is_measured: bool = False
     why_skipped: str = ""
     """Why that accuracy was not measured."""
+    no_room: tuple[bytes, ...] | None = None
+    """While it is loading: the ``ModelFailed.in_the_way`` with which it waits for GPUs."""
+    is_behind_adapters: bool = False
+    """While ``in_the_way`` has versions: whether they stay for their adapters (``version_switches``)."""
+    is_parked: bool = False
+    """It is not loaded, because another version needs its GPUs (``version_switches``)."""
+
+    @property
+    def lacks_room(self) -> bool:
+        """Whether it waits for GPUs."""
+        return self.stage == "loading" and self.no_room is not None
+
+    @property
+    def in_the_way(self) -> tuple[bytes, ...]:
+        """The other versions that must be unloaded before it gets GPUs."""
+        return self.no_room or () if self.lacks_room else ()
 
     @property
     def tested(self) -> Condition:
@@ -155,6 +182,7 @@ class SiteModels:
         """Serve exactly these versions; ``unable``: why some of them cannot be served here."""
         wanted = {model_key(v.name, v.version): v for v in versions}
         gone = [key for key in self.items if key not in wanted]
+        gone.sort(key=lambda key: not self.items[key].version.kind.is_adapter)  # adapters go before their base
         effects: list[SiteEffect] = [UnloadModel(key) for key in gone if self.items.pop(key).is_at_worker]
         self._asked_for &= wanted.keys()
         for key, version in wanted.items():
@@ -172,6 +200,7 @@ class SiteModels:
                 item.stage, item.reason = "refused", unable[key]
             elif item.unable and key not in unable:
                 item.stage, item.reason = "fetching", ""
+                item.retry_at = 0.0  # a fetch may have failed meanwhile
             item.unable = unable.get(key, "")
             if item.is_put_off and key in self.needed_at_once:
                 item.retry_at = now
@@ -180,24 +209,45 @@ class SiteModels:
     def advance(self, now: float) -> list[SiteEffect]:
         """Move every model on as far as possible."""
         effects: list[SiteEffect] = []
+        room = self._count_room_for_adapters()
         for key, item in self.items.items():
+            is_queued = room <= 0 and item.reason == BEING_FETCHED and item.version.base
+            if is_queued and not self._is_held(item.version.manifest):
+                continue
             if item.stage == "held" and not self.is_complete(item.version):
                 self._fetch_rest(item)
             if item.needs_fetch:
                 if self.is_complete(item.version):
-                    if item.stage == "ready":
-                        # Some workers may lack it, or have the damaged file open.
-                        effects.append(LoadModel(key, item.version, self._accuracy_required(item.version)))
-                    else:
-                        item.stage = "held"
-                        if item.version.kind.needs_approval:
-                            effects.append(ReadBlob(item.version.manifest, is_start=True))
-                    item.reason, item.is_damaged, item.failures = "", False, 0
+                    effects += self._end_fetch(key, item)
                 elif now >= item.retry_at and not self._must_wait(key, item, now):
-                    item.retry_at = NEVER
                     item.reason = item.reason or (DAMAGED.format(item.version) if item.is_damaged else BEING_FETCHED)
-                    self._fetch(item.version)
-            if item.stage == "held":
+                    if room > 0 or not item.version.base:
+                        room -= bool(item.version.base)
+                        item.retry_at = NEVER
+                        self._fetch(item.version)
+        return [*effects, *self._load_held()]
+
+    def _end_fetch(self, key: bytes, item: ModelState) -> list[SiteEffect]:
+        item.reason, item.is_damaged, item.failures = "", False, 0
+        if item.stage == "ready":  # some workers may lack it, or have the damaged file open
+            return [LoadModel(key, item.version, self._accuracy_required(item.version))]
+        item.stage = "held"
+        return [ReadBlob(item.version.manifest, is_start=True)] if item.version.kind.needs_approval else []
+
+    def _count_room_for_adapters(self) -> int:
+        """Return how many further adapters may be fetched now."""
+        begun = (item for item in self.items.values() if item.retry_at == NEVER and item.version.base)
+        return ADAPTER_FETCHES_MAX - sum(item.needs_fetch for item in begun)
+
+    def _load_held(self) -> list[SiteEffect]:
+        """An adapter follows as soon as its base is being loaded: some engines read adapters only at their start."""
+        effects: list[SiteEffect] = []
+        held = [(key, item) for key, item in self.items.items() if item.stage == "held" and not item.is_parked]
+        for key, item in sorted(held, key=lambda entry: entry[1].version.kind.is_adapter):
+            base = self.items.get(base_key(item.version))
+            if item.version.kind.is_adapter and not (base is not None and base.is_at_worker):
+                item.reason = WAITS_FOR_BASE
+            else:
                 effects += self._load(key, item)
         return effects
 
@@ -263,7 +313,30 @@ class SiteModels:
         item.judged = self._accuracy_required(item.version)
         item.is_measured = False
         item.why_skipped = ""
+        item.load_us = 0
+        item.no_room = None
         return [LoadModel(key, item.version, item.judged)]
+
+    def park(self, keys: Collection[bytes], reason: str) -> list[SiteEffect]:
+        """Unload versions after their last answers, and keep them from being loaded; their adapters wait too."""
+        adapters = [key for key, item in self.items.items() if item.is_at_worker and base_key(item.version) in keys]
+        for key in adapters:
+            self.items[key].stage, self.items[key].reason = "held", WAITS_FOR_BASE
+        for key in keys:
+            item = self.items[key]
+            item.stage, item.reason, item.is_parked = "held", reason, True
+        return [UnloadModel(key, may_finish=True) for key in (*adapters, *keys)]
+
+    def unpark(self, keys: Iterable[bytes]) -> None:
+        """Let the next ``advance`` load those of these versions that are parked."""
+        for key in keys:
+            self.items[key].is_parked = False
+
+    def note_load_times(self, by_adapter: Mapping[bytes, int]) -> None:
+        """See ``AdapterLoadTimes``."""
+        for key, load_us in by_adapter.items():
+            if (item := self.items.get(key)) is not None:
+                item.load_us = load_us
 
     def note_accuracy(self, key: bytes, why_skipped: str) -> None:
         """See ``AccuracyChecked``."""
@@ -304,6 +377,10 @@ class SiteModels:
             item.why_skipped = ""
             item.stage, item.judged, is_any = "held", wanted, True
         return [*effects, *self.advance(now)] if is_any else []
+
+    def is_adapter(self, key: bytes) -> bool:
+        """Whether a model to serve here is an adapter."""
+        return key in self.items and self.items[key].version.kind.is_adapter
 
     def can_answer(self, name: str, version: str) -> bool:
         """Whether a version is ready, and does not wait for the worker with its job's code to start."""
@@ -410,6 +487,8 @@ class SiteModels:
         item = self.items.get(key)
         if item is None:
             return [UnloadModel(key)]
+        if item.is_parked:
+            return []
         if item.stage == "fetching" and not item.is_damaged:
             return []  # it has loaded other content, which has meanwhile lost this name
         item.stage, item.reason = "ready", item.reason if item.is_damaged else ""
@@ -417,12 +496,13 @@ class SiteModels:
         version = item.version
         return [LogMessage(f"model {version.name}:{version.version} is ready on {providers[0]}")]
 
-    def delayed(self, key: bytes, reason: str, metadata: str = "") -> None:
-        """A model has to wait for another one that its code calls, or for the server that has it."""
+    def delayed(self, key: bytes, reason: str, metadata: str = "", no_room: tuple[bytes, ...] | None = None) -> None:
+        """A model has to wait for another one that its code calls, for the server that has it, or for GPUs."""
         item = self.items.get(key)
         if item is not None and item.is_at_worker:
             item.stage, item.reason = "loading", reason[:REASON_CHARS_MAX]
             item.metadata = metadata or item.metadata
+            item.no_room = no_room
 
     def failed(self, key: bytes, reason: str, *, is_crash: bool) -> list[SiteEffect]:
         """A worker refused it, or crashed while it loaded or ran it.
@@ -486,4 +566,7 @@ class SiteModels:
 
     def wake_at(self) -> float:
         """When the next fetch is due."""
-        return min((i.retry_at for i in self.items.values() if i.needs_fetch), default=NEVER)
+        waiting = [item for item in self.items.values() if item.needs_fetch]
+        if len(waiting) > ADAPTER_FETCHES_MAX and self._count_room_for_adapters() <= 0:
+            waiting = [item for item in waiting if not item.version.base]
+        return min((item.retry_at for item in waiting), default=NEVER)

@@ -11,6 +11,7 @@ from functools import partial
 from random import Random
 
 from agent.foundation.database_write_requests import Write
+from agent.foundation.errors import Refused
 from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.logic.catalog.catalog import Catalog
@@ -32,6 +33,7 @@ from agent.logic.site.model_load_overrides import (
     allowed_versions,
     find_versions,
 )
+from agent.logic.site.models.adapter_bases import AdapterBases
 from agent.logic.site.models.blob_labels import BlobLabels
 from agent.logic.site.models.blob_location_hints import BlobLocationHints
 from agent.logic.site.models.blob_search import BlobSearch
@@ -45,6 +47,7 @@ from agent.logic.site.models.scaling_machine import ScalingHost, ScalingMachine
 from agent.logic.site.models.spare_files import SpareFiles
 from agent.logic.site.models.trained_versions import DeployedCatalog, Published, load_versions
 from agent.logic.site.models.version_selection import ModelVersions
+from agent.logic.site.models.version_switches import VersionSwitches
 from agent.logic.site.restored_state import SiteCapabilities
 from agent.logic.site.site_events_and_effects import (
     AccuracyRequirement,
@@ -53,7 +56,9 @@ from agent.logic.site.site_events_and_effects import (
     GatewayChanged,
     LoadMeasured,
     LogMessage,
+    ModelFailed,
     ModelOverridden,
+    ModelReady,
     PauseFetch,
     Persist,
     Resolved,
@@ -75,6 +80,9 @@ CANCELLED_BYTES_MIN = 1 << 20
 """A smaller download may finish although it is needless: that takes seconds even over a satellite."""
 LOOK_INTERVAL_S = 1.0
 """Least time between two placements: many members change at once when a cluster is in trouble."""
+ADAPTERS_PER_S = 4000
+"""News of an adapter waits for further ones, the longer the more models a site has. Placing one takes some 25
+microseconds, so that never uses more than a tenth of the event loop."""
 
 
 def _either(one: tuple[str, ...], other: tuple[str, ...]) -> tuple[str, ...]:
@@ -138,7 +146,17 @@ class SiteBlobs:
             return claims.is_among(sites) and is_within(self._place, version.residency, identities.groups)
 
         deployed = DeployedCatalog(catalog, site_jobs, is_meant)
-        self.rollouts = Rollouts(
+        self.bases = AdapterBases(
+            self._place,
+            catalog,
+            self.site_models,
+            swim,
+            overrides,
+            identities,
+            self.index,
+            lambda: self.versions.abilities,
+        )
+        self.rollouts: Rollouts = Rollouts(
             claims,
             deployed,
             self.site_models,
@@ -148,8 +166,9 @@ class SiteBlobs:
             rollouts,
             self.index,
             OwnVersions(own_versions),
+            self.bases,
         )
-        self.versions = ModelVersions(
+        self.versions: ModelVersions = ModelVersions(
             claims,
             catalog,
             site_jobs,
@@ -160,8 +179,16 @@ class SiteBlobs:
             abilities,
             self.rollouts,
             self.index,
-            InterimVersions(last_served, self.site_models, abilities.memory_bytes),
+            InterimVersions(last_served, self.site_models, abilities),
             lambda: settings().sources,
+        )
+        self._switches = VersionSwitches(
+            self.site_models,
+            swim,
+            identities,
+            self.versions.all_versions,
+            self.versions.list_adapters_of,
+            self.versions.bases.is_deployed,
         )
         host = ScalingHost(
             claims=claims,
@@ -210,6 +237,8 @@ class SiteBlobs:
         self._handover_keys: set[bytes] = set()
         self._update_at, self._updated_at = NEVER, -math.inf
         self._rollouts_at = NEVER
+        self._adapters_at = NEVER
+        self._holder_changes = 0
 
     def _use_placement(self, placement: ScalingMachine) -> None:
         self.placement = placement
@@ -219,12 +248,16 @@ class SiteBlobs:
     def update_models(self, now: float) -> None:
         """Work out which models to serve here, and fetch, load or unload accordingly."""
         self._update_at, self._updated_at = NEVER, now
+        self._adapters_at = NEVER
         self.rollouts.deployed.refresh()
         self.placement.read_catalog(now)
         if self._check_rollouts(now):
             self.placement.read_catalog(now)  # this site's versions may have changed
         placed = self.versions.placements()
+        bases = self.bases.models_here
         versions = self.versions.to_serve(placed, now)
+        if bases != self.bases.models_here and self._has_adapter_rollout():
+            self.schedule_update(now)  # this site joins it or leaves it
         for version in versions:
             # Other jobs may have the same code, and have labelled it for their sites.
             blobs = [blob for blob in version.blobs if not (version.kind.is_attached and blob in self.labels)]
@@ -237,14 +270,20 @@ class SiteBlobs:
             self.site_models.needed_at_once = needed
         before = dict(self.site_models.items)
         staying = [placement for placement in placed if placement.deployment.model not in self.versions.handovers.kept]
-        for effect in self.site_models.want(versions, now, unable(staying)):
+        for effect in self.site_models.want(versions, now, {**self.bases.unable, **unable(staying)}):
             if isinstance(effect, UnloadModel) and self.versions.may_finish(before[effect.key].version):
                 self._emit(replace(effect, may_finish=True))
             else:
                 self._emit(effect)
+        targets = {placement.model.name: placement.model.version for placement in placed if placement.model}
+        for effect in self._switches.update(targets, self.answered, now):
+            self._emit(effect)
         self._cancel_downloads(item.version for key, item in before.items() if key not in self.site_models.items)
         self.placement.count_memory({})
         self.serving_changed(now)
+
+    def _has_adapter_rollout(self) -> bool:
+        return any(map(self.rollouts.find_base_name, self.rollouts.running()))
 
     def _cancel_downloads(self, dropped: Iterable[ModelVersion]) -> None:
         """Stop fetching versions that are no longer wanted here, to free the link for their successors."""
@@ -296,7 +335,9 @@ class SiteBlobs:
         """Members changed as ``index`` was told: do again only what depends on that."""
         news = self.index.take_news()
         self.copy_repair.members_changed(now)
-        if news.is_for_rollouts:
+        holder_changes, self._holder_changes = self._holder_changes, self.index.holder_changes
+        # The waves of an adapter's rollout have the sites that serve its base.
+        if news.is_for_rollouts or (holder_changes != self._holder_changes and self.rollouts.awaits_bases):
             self.schedule_rollout_check(now)
         if news.is_first_or_last and self.versions.is_awaiting_successor:
             self.update_models(now)
@@ -323,17 +364,34 @@ class SiteBlobs:
         return min(self._placement_at(), self._rollouts_at, parts_at)
 
     def _placement_at(self) -> float:
-        lingers_until = max(self.versions.wake_at(), self._updated_at + LOOK_INTERVAL_S)
-        return min(self._update_at, lingers_until)
+        lingers_until = max(min(self.versions.wake_at(), self._switches.wake_at()), self._updated_at + LOOK_INTERVAL_S)
+        return min(self._update_at, self._adapters_at, lingers_until)
 
     def serving_changed(self, now: float) -> None:
         """Announce which models are ready and which are refused here, and how far its rollouts are."""
         self.copy_repair.models_changed(now)
+        if self.bases.is_outdated():
+            self.schedule_update(now)
         self.versions.stand_ins.note_ready()
         if writes := self.versions.stand_ins.take_writes():
             self._emit(Persist(tuple(writes)))
         self._update_record(LocalChanged(serving=self._serving(), trials=self.rollouts.trials()), now)
         self._emit(GatewayChanged())
+
+    def adapter_changed(self, event: ModelReady | ModelFailed, now: float) -> None:
+        """Take a worker's word on an adapter. Thousands may come at once, so what follows is done for all together."""
+        effects: list[SiteEffect] = []
+        if isinstance(event, ModelReady):
+            effects = self.site_models.ready(event.key, event.providers, event.metadata, event.service_us)
+            item = self.site_models.items[event.key]
+            item.device, item.fallback = event.device, event.fallback
+        elif event.is_temporary:
+            self.site_models.delayed(event.key, event.reason, event.metadata)
+        else:
+            effects = self.site_models.failed(event.key, event.reason, is_crash=False)
+        for effect in effects:
+            self._emit(effect)
+        self._adapters_at = min(self._adapters_at, now + len(self.site_models.items) / ADAPTERS_PER_S)
 
     def runs_on(self, key: bytes, device: Device, fallback: str, site: SiteCapabilities, now: float) -> None:
         """Note what computes a model. If models fall back and none uses the GPU, the site has its CPU's capacity.
@@ -357,6 +415,8 @@ class SiteBlobs:
 
     def _serving(self) -> tuple[Served, ...]:
         items = sorted(entry for entry in self.site_models.items.items() if entry[0] not in self.versions.candidates)
+        # Only the first few have room for their token times, and requests for adapters are routed by their base's.
+        items.sort(key=lambda entry: (not entry[1].version.kind.engine, entry[1].version.kind.is_adapter))
         serving = [
             Served(key, item.service_us, False, *item.token_times, int(item.device), item.is_failing)
             for key, item in items
@@ -374,17 +434,32 @@ class SiteBlobs:
         ]
         self._handover_keys = {*self.versions.handovers.list_announced(), *self.placement.list_announced()}
         if self._is_drained:
-            moved = (key for key, item in items if key in self._announced and self._is_moved_by_drain(item.version))
+            with_base = self._list_adapters_moved_by_drain()
+            announced = ((key, item.version) for key, item in items if key in self._announced)
+            moved = (key for key, version in announced if version.name in with_base or self._is_moved_by_drain(version))
             self._handover_keys.update(map(handover_key, moved))
+        unloaded = self.versions.unloaded_adapters - self._announced.keys()
         failing = (failing_key(key) for key, item in items if item.fails_check and item.stage == "ready")
-        serving += [Served(key, 0, True) for key in sorted({*self._handover_keys, *failing})]
+        switching = self._switches.list_announced(self.answered)
+        serving += [Served(key, 0, True) for key in sorted({*self._handover_keys, *failing, *switching, *unloaded})]
         return tuple(serving)
 
     def _is_moved_by_drain(self, version: ModelVersion) -> bool:
         deployment = self.rollouts.deployed.deployment(version.name)
-        if deployment is None or not deployment.is_active:
+        if deployment is None or not deployment.is_active or version.kind.is_adapter:
             return False
         return self.versions.handovers.is_moved_by_drain(deployment, version)
+
+    def _list_adapters_moved_by_drain(self) -> set[str]:
+        found: set[str] = set()
+        is_moved = self.versions.handovers.is_adapter_moved_by_drain
+        for name, adapters in self.versions.list_adapters().items():
+            base = self.rollouts.deployed.deployment(name)
+            if base is None or not base.is_active:
+                continue
+            if (version := self.rollouts.model(name, self.rollouts.version_here(base))) is not None:
+                found.update(adapter.version.name for adapter in adapters if is_moved(adapter, base, version))
+        return found
 
     def announce_drain(self, now: float, *, is_drained: bool) -> None:
         """Tell of a drain or its end. The same record names the copies that answer until their successors do."""
@@ -422,11 +497,17 @@ class SiteBlobs:
 
         Raises:
             NotFound: the catalog does not have it.
-            Refused: its residency does not allow this site.
+            Refused: its residency does not allow this site, or it is an adapter whose base model is not here.
             Busy: no room for another override.
         """
         every = self.versions.loadable()
         matching = allowed_versions(find_versions(every, name, version), self._place, self._identities.groups)
+        if not self.bases.without_baseless(matching):
+            raise Refused(
+                f"adapter {name!r} cannot be loaded here",
+                why=self.bases.why_elsewhere(matching[-1]),
+                mend=f"load that first: atoll model load {matching[-1].base_name}",
+            )
         self.overrides.require_room(name, version)
         if version != ALL:
             return matching
@@ -472,8 +553,9 @@ class SiteBlobs:
             self.rollouts.count_requests(found.counts)
             self.schedule_rollout_check(now)
         for key, item in self.site_models.items.items():
-            item.service_us = found.service_us.get(key, item.service_us)
-            item.token_times = found.token_times.get(key, item.token_times)
+            if not item.version.base:  # an adapter has its base's times, which would change thousands of entries
+                item.service_us = found.service_us.get(key, item.service_us)
+                item.token_times = found.token_times.get(key, item.token_times)
             item.is_failing = (self._swim.record.site, key) in found.failing
             item.fails_check = (self._swim.record.site, key) in found.failing_check
         self._update_record(LocalChanged(load=found.load, serving=self._serving()), now)

@@ -39,6 +39,7 @@ from agent.logic.identity.claims import Claims
 from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.swim import Swim
 from agent.logic.site.model_load_overrides import ModelOverrides
+from agent.logic.site.models.adapter_bases import AdapterBases
 from agent.logic.site.models.lifecycle import SiteModels
 from agent.logic.site.models.member_index import MemberIndex
 from agent.logic.site.models.trained_versions import DeployedCatalog
@@ -98,6 +99,7 @@ class Rollouts:
         stored: Mapping[str, tuple[bytes, RolloutState]],
         index: MemberIndex,
         own: OwnVersions,
+        bases: AdapterBases,
     ) -> None:
         """``stored``: state from the database, by model."""
         self._place: SiteProperties = place_of(claims)
@@ -105,6 +107,9 @@ class Rollouts:
         self._overrides, self._identities = overrides, identities
         self._stored, self._index = dict(stored), index
         self.own = own
+        self.bases = bases
+        self.awaits_bases = False
+        """Whether an unfinished part is for an adapter, so that its peers change with the members' models."""
         self._known_peers: dict[str, tuple[object, _Peers]] = {}
         """The other sites of each unfinished rollout as of the last check, with all else that they depend on."""
         self.parts: dict[str, SiteRollout] = {}
@@ -150,6 +155,11 @@ class Rollouts:
         own = self.own.by_model.get(name)
         stored = () if own is None else (own.served, own.candidate)
         return self.deployed.model(name, version) or next((model for model in stored if model.version == version), None)
+
+    def find_base_name(self, deployment: Deployment) -> str:
+        """Return the base model of the deployment's version; empty if that is no adapter."""
+        version = self.deployed.model(deployment.model, deployment.version)
+        return version.base_name if version is not None and version.kind.is_adapter else ""
 
     def previous_here(self, deployment: Deployment) -> str:
         """The version that this site serves until it is its turn in a rollout."""
@@ -345,6 +355,8 @@ class Rollouts:
     def peers(self, deployment: Deployment) -> dict[SiteId, RolloutPeer]:
         """The other sites in a rollout."""
         holders = self.copies(deployment.model) if deployment.replicas_max else self._holders.get(deployment.model, ())
+        if base := self.find_base_name(deployment):
+            holders = self.bases.list_hosts(base)
         return self._peers(deployment, holders, self._swim.members())
 
     # --- changes ---------------------------------------------------------------------------------
@@ -409,6 +421,7 @@ class Rollouts:
         followed: set[str] = set()
         self._peers_seen = 0
         self._fitting.clear()
+        self.awaits_bases = False
         self._news_until = {id_: until for id_, until in self._news_until.items() if until > now}
         self._note_passed(placed)
         for placement in placed:
@@ -422,12 +435,14 @@ class Rollouts:
                     present[deployment.model] = part
                 continue
             present[deployment.model] = part
-            self._holders[deployment.model] = placement.holders
+            base = self.find_base_name(deployment)
+            holders = self._holders[deployment.model] = self.bases.list_hosts(base) if base else placement.holders
             if part.state.stage in _SETTLED:
-                peers = self._peers(deployment, placement.holders, self._failed(part))
+                peers = self._peers(deployment, holders, self._failed(part))
             else:
-                peers = self._current_peers(deployment, placement.holders)
+                peers = self._current_peers(deployment, holders)
                 followed.add(deployment.model)
+                self.awaits_bases |= bool(base)
             self._peers_seen += len(peers)
             if self._is_own_version_gone(deployment.model):
                 self.own.forget(deployment.model)
@@ -513,9 +528,13 @@ class Rollouts:
     # --- what a part sees ------------------------------------------------------------------------
     def _is_included(self, placed: Placement, part: SiteRollout) -> bool:
         """Whether this site is among the sites of a rollout."""
-        if placed.deployment.replicas_max and part.state.stage is Stage.ENDED:
+        base = self.find_base_name(placed.deployment)
+        if (placed.deployment.replicas_max or base) and part.state.stage is Stage.ENDED:
             return True  # its report must outlast its copy, or the next copy would have the previous version
         if part.state.stage is Stage.WAITING and self._admits_no_copies(placed.deployment):
+            return False
+        # After a restart, the stored stage has to last until the site has decided on the base model.
+        if base and not (self.bases.is_here(base) if self.bases.is_decided else part.state.stage is not Stage.WAITING):
             return False
         if placed.deployment.replicas:
             return self._swim.record.site in placed.holders
@@ -527,8 +546,13 @@ class Rollouts:
     def _admits_no_copies(self, deployment: Deployment) -> bool:
         """Whether the rollout is over, so that a site which takes the model by demand loads only the new version."""
         assert deployment.rollout is not None
-        follows_demand = bool(deployment.replicas_max)
-        return follows_demand and not deployment.rollout.better_on and self._has_ended_elsewhere(deployment)
+        may_be_over = self._follows_demand(deployment) and not deployment.rollout.better_on
+        return may_be_over and self._has_ended_elsewhere(deployment)
+
+    def _follows_demand(self, deployment: Deployment) -> bool:
+        base = self.find_base_name(deployment)
+        deciding = self.deployed.deployment(base) if base else deployment
+        return deciding is not None and bool(deciding.replicas_max)
 
     def _local_version(self, placed: Placement, part: SiteRollout) -> LocalVersion:
         deployment = placed.deployment
@@ -550,7 +574,7 @@ class Rollouts:
             why_no_accuracy,
             has_passed,
             is_failing,
-            follows_demand=bool(deployment.replicas_max),
+            follows_demand=self._follows_demand(deployment),
         )
 
     def _after_comparison(self, deployment: Deployment, part: SiteRollout, here: LocalVersion) -> LocalVersion:
@@ -581,8 +605,8 @@ class Rollouts:
         name, version = placed.deployment.model, placed.deployment.version
         if placed.model is None or placed.unable:
             return "unable", placed.unable or placed.reason
-        if self._overrides.is_unloaded(name, version):
-            return "unable", str(self._overrides.get(name, version))
+        if why := self._why_unable(placed.model):
+            return "unable", why
         if key in self._crashed:
             return "crashed", self._crashed[key]
         item = self._site_models.items.get(key)
@@ -592,6 +616,11 @@ class Rollouts:
             return ("unable", item.unable) if item.unable else ("refused", item.reason)
         # Code that is not approved counts as loading: the rollout waits for the operator.
         return ("ready", "") if self._site_models.can_answer(name, version) else ("loading", item.reason)
+
+    def _why_unable(self, version: ModelVersion) -> str:
+        if self._overrides.is_unloaded(version.name, version.version):
+            return str(self._overrides.get(version.name, version.version))
+        return self.bases.why_unable(version) if version.kind.is_adapter else ""
 
     def _total(self, key: bytes) -> RequestCounts:
         meter = self._meters.get(key)
@@ -639,8 +668,9 @@ class Rollouts:
             if not supports(member.record, needs):
                 continue  # it keeps the version that it knows
             is_included = selects(deployment, version.residency, place_of(identity.claims), groups)
-            if deployment.replicas_max:
-                is_included = trial is not None or (site in chosen and not is_over)
+            if deployment.replicas_max or version.kind.is_adapter:
+                is_meant = is_included or not version.kind.is_adapter  # not every site with the base is
+                is_included = trial is not None or (site in chosen and is_meant and not is_over)
             elif deployment.replicas and chosen:
                 is_included = site in chosen
             if not is_included and not (trial is not None and trial.stage in _FAILURES):

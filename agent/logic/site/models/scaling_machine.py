@@ -45,6 +45,8 @@ class Loadable(NamedTuple):
     """Its coordinator finds no site for a copy."""
     former_key: bytes = b""
     """See ``FormerVersions.find``."""
+    mark: str = ""
+    """For an adapter, which is loaded with its base model; see ``placement_messages.with_mark``."""
 
 
 class ScalingHost(Struct, kw_only=True):
@@ -89,7 +91,7 @@ class ScalingMachine:
         return False
 
     def needs_replica(self, model: str) -> bool:
-        """Whether one of ``offered`` keeps a replica also without requests."""
+        """Whether one of ``loadable`` keeps a replica also without requests."""
         return False
 
     def list_hosts(self, model: str) -> Iterable[SiteId]:

@@ -19,11 +19,14 @@ from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Deployment, Job, Key, ModelVersion, Stamp
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.model_kinds import LANGUAGE, LOAD, ONNX, PIPELINE
+from agent.wire.model_kinds import ADAPTER, LANGUAGE, LOAD, ONNX, PIPELINE
 
 Published = tuple[ModelVersion, tuple[str, ...]]
 JOB_KINDS = {kind.name: kind for kind in (LANGUAGE, PIPELINE)}
-"""What ``Job.publish_as`` may name. A submitter's job thus cannot publish an upstream, or code other than its own."""
+"""What ``Job.publish_as`` may name for a whole model.
+
+A submitter's job thus cannot publish an upstream, or code other than its own.
+"""
 
 
 def published(
@@ -58,7 +61,8 @@ def _version(catalog: Catalog, job: Job, exported: Digest, size: int, rounds: in
     version = ModelVersion(
         job.publish, version_name(job.id), exported, size, "onnx", job.residency, f"job {job.id}, {rounds} rounds"
     )
-    return replace(version, published_ms=_submitted_ms(catalog, job)).as_kind(JOB_KINDS.get(job.publish_as, ONNX))
+    kind = ADAPTER if job.publish_base else JOB_KINDS.get(job.publish_as, ONNX)
+    return replace(version, published_ms=_submitted_ms(catalog, job), base=job.publish_base).as_kind(kind)
 
 
 def _submitted_ms(catalog: Catalog, job: Job) -> int:

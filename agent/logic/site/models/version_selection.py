@@ -16,13 +16,16 @@ from agent.logic.catalog.deployment_site_matching import (
     lacking_software,
     place_of,
     placements,
+    unable,
 )
+from agent.logic.catalog.rollout import GONE_BACK
 from agent.logic.identity.claims import Claims
 from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.swim import Swim
 from agent.logic.serving.named.model_names import needs_code
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.model_load_overrides import ModelOverrides
+from agent.logic.site.models.adapter_bases import AdapterBases, DeployedAdapter
 from agent.logic.site.models.handovers import Handovers, Move
 from agent.logic.site.models.interim_versions import InterimVersions
 from agent.logic.site.models.lifecycle import SiteModels
@@ -39,7 +42,7 @@ from agent.logic.site.models.trained_versions import (
 )
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion, Stamp
 from agent.wire.documents.stream import Stream
-from agent.wire.gateway_control_messages import model_key
+from agent.wire.gateway_control_messages import base_key, model_key
 from agent.wire.residency_matching import is_within
 
 
@@ -69,9 +72,14 @@ class ModelVersions:
         self.abilities = abilities
         """What this machine can do now."""
         self.stand_ins = stand_ins
-        self.handovers = Handovers(place_of(claims), swim, identities, self.shortlists)
+        self.bases: AdapterBases = rollouts.bases
+        self.handovers = Handovers(place_of(claims), swim, identities, self.shortlists, self.bases)
         self.candidates: set[bytes] = set()
         """Keys of the versions that are loaded only for a comparison; they answer no application and no other site."""
+        self.baseless: set[bytes] = set()
+        """Keys of the adapters that would be served here if their base model were."""
+        self.unloaded_adapters: set[bytes] = set()
+        """Keys of the adapters that others expect here, because the base is, and that the operator has unloaded."""
         self.is_awaiting_successor = False
         """Whether an old version stays loaded until its successor is ready; then check after each
         change."""
@@ -104,12 +112,13 @@ class ModelVersions:
         return found
 
     def in_use(self) -> dict[bytes, ModelVersion]:
-        """Return the versions that are deployed or that any site serves, by key."""
+        """Return the versions that are deployed or that any site serves, and their bases, by key."""
         deployed = [*self.deployed().items()]
         deployments = self._rollouts.deployed.of_kind(Deployment)
         deployed += [(deployment.model, deployment.version) for deployment in deployments if deployment.is_active]
         keys = self._ready().union(model_key(*name) for name in deployed)
         versions = {model_key(*name): version for name, version in self.loadable().items() if not version.is_retired}
+        keys.update([base_key(version) for key, version in versions.items() if version.base and key in keys])
         return {key: version for key, version in versions.items() if key in keys}
 
     def _loads_in_use(self) -> list[ModelVersion]:
@@ -136,18 +145,29 @@ class ModelVersions:
     def to_serve(self, placed: Sequence[Placement], now: float) -> list[ModelVersion]:
         """All versions to serve here: placed by the catalog, overridden, or kept for a while."""
         place = self._claims.jurisdiction
-        self.handovers.update(self._list_moves(placed), now)
+        self.handovers.update(self._list_moves(placed), self.list_adapters, now)
         placed = [placement for placement in placed if placement.deployment.model not in self.handovers.kept]
-        chosen = self._overrides.apply(self._planned(placed), self.loadable(), place, self._identities.groups)
+        planned = self._planned(placed)
+        chosen = self._overrides.apply(planned, self.loadable(), place, self._identities.groups)
         chosen += self._kept_by_rollouts(chosen)
         self.candidates -= {model_key(v.name, v.version) for v in chosen}  # they are ready as successors
+        chosen = self._follow_bases(chosen, unable(placed))
+        self.baseless = {model_key(v.name, v.version) for v in planned if self.bases.why_elsewhere(v)}
+        self.unloaded_adapters = {
+            model_key(version.name, version.version)
+            for version in self.bases.without_baseless(planned)
+            if version.kind.is_adapter and self._overrides.is_unloaded(version.name, version.version)
+        }
         self._choose_stand_ins(chosen, now)
         former = self._former(chosen)
+        former += self._former_adapters([*chosen, *former])
         chosen += former
-        kept = self._kept_for_successor(chosen)
+        kept = self.bases.without_baseless(self._kept_for_successor(chosen))
         self.is_awaiting_successor = bool(kept or former or self.stand_ins.versions)
         found = [*chosen, *kept]
-        found += [move.served for move in self.handovers.kept.values() if move.served not in found]
+        present = {(v.name, v.version) for v in found}
+        moving = (move.served for move in self.handovers.kept.values())
+        found += [version for version in moving if (version.name, version.version) not in present]
         keys = {model_key(v.name, v.version) for v in found} if self.stand_ins.versions else set()
         found += [version for key, version in self.stand_ins.versions.items() if key not in keys]
         present = {(v.name, v.version) for v in found}
@@ -155,11 +175,51 @@ class ModelVersions:
         compared = [v for v in compared if (v.name, v.version) not in present]
         self.candidates = {model_key(v.name, v.version) for v in compared}
         found += compared
-        return [*found, *self._loads_for(found)]
+        found += self._loads_for(found)
+        tried = (self._rollouts.model(rollout.model, rollout.version) for rollout in self._rollouts.running())
+        return self.bases.add_bases(found, filter(None, tried))
+
+    def _follow_bases(self, chosen: Sequence[ModelVersion], lacking: Collection[bytes]) -> list[ModelVersion]:
+        """Note which models this site serves, and leave out the adapters of others. ``lacking``: see ``unable``."""
+        able = [version for version in chosen if model_key(version.name, version.version) not in lacking]
+        moving = (move.served for move in self.handovers.kept.values())
+        self.bases.set_own((*able, *self._kept_for_successor(chosen), *moving))
+        return self.bases.without_baseless(chosen)
+
+    def list_adapters(self) -> dict[str, list[DeployedAdapter]]:
+        """Return the adapters that deployments and jobs place anywhere, by the name of their base model."""
+        deployed = self._rollouts.deployed
+        by_name = {
+            version.name: DeployedAdapter(Deployment(version.name, version.version, sites), version)
+            for version, sites in newest(self._not_retired())
+            if version.kind.is_adapter and not deployed.is_gated(version)
+        }
+        for deployment in deployed.of_kind(Deployment):
+            if deployment.is_active and self._rollouts.find_base_name(deployment):
+                by_name.pop(deployment.model, None)
+                if version := self._rollouts.model(deployment.model, self._rollouts.version_here(deployment)):
+                    by_name[deployment.model] = DeployedAdapter(deployment, version)
+        found: dict[str, list[DeployedAdapter]] = {}
+        for adapter in by_name.values():
+            found.setdefault(adapter.version.base_name, []).append(adapter)
+        return found
+
+    def list_adapters_of(self, base: bytes) -> list[str]:
+        """Name the adapters here that need a version also after their rollouts; the former ones must not hold it."""
+        items = self._site_models.items
+        found = []
+        for adapter in self.list_adapters().get(items[base].version.name, ()):
+            name = adapter.version.name
+            item, part = items.get(model_key(name, adapter.version.version)), self._rollouts.parts.get(name)
+            has_gone_back = part is not None and part.state.stage in GONE_BACK
+            final = adapter.version if has_gone_back else self._rollouts.model(name, adapter.deployment.version)
+            if item is not None and item.stage != "refused" and base_key(final or adapter.version) == base:
+                found.append(name)
+        return sorted(found)
 
     def planned(self) -> list[ModelVersion]:
         """The versions that catalog and jobs place here."""
-        return self._planned(self.placements())
+        return self.bases.without_baseless(self._planned(self.placements()))
 
     def placements(self, *, as_written: bool = False, name: str | None = None) -> list[Placement]:
         """Where each deployment is placed, and whether this site is among the sites.
@@ -227,7 +287,8 @@ class ModelVersions:
     def _list_following(self) -> set[str]:
         """Return the models that follow demand."""
         written = self._catalog.of_kind(Deployment)
-        return {deployment.model for deployment in written if deployment.replicas_max and deployment.is_active}
+        scaled = (deployment for deployment in written if deployment.replicas_max and deployment.is_active)
+        return {deployment.model for deployment in scaled if not self._rollouts.find_base_name(deployment)}
 
     def _kept_by_rollouts(self, chosen: Sequence[ModelVersion]) -> list[ModelVersion]:
         """Previous versions that stay loaded until their rollout has ended."""
@@ -276,15 +337,19 @@ class ModelVersions:
         """
         refusal, found = self._site_models.permission.refusal_of_model, []
         refused = [version for version in chosen if self._site_models.is_refused(version)]
-        ready = self._ready() if refused else set()
+        if not refused:
+            return []
+        ready, present = self._ready(), {(version.name, version.version) for version in chosen}
+        by_name: dict[str, list[ModelVersion]] = {}
+        for version in self._catalog.of_kind(ModelVersion):
+            by_name.setdefault(version.name, []).append(version)
         for newer in refused:
             if model_key(newer.name, newer.version) not in ready:
                 former = [
                     version
-                    for version in self._catalog.of_kind(ModelVersion)
-                    if version.name == newer.name
-                    and version.published_ms < newer.published_ms
-                    and version not in chosen
+                    for version in by_name.get(newer.name, ())
+                    if version.published_ms < newer.published_ms
+                    and (version.name, version.version) not in present
                     and not (version.is_retired or refusal(version))
                     and self._may_stay(version)
                 ]
@@ -292,6 +357,30 @@ class ModelVersions:
                 is_refused = [self._site_models.is_refused(version) for version in former]
                 found += former[: (*is_refused, False).index(False) + 1]
         return found
+
+    def _former_adapters(self, chosen: Sequence[ModelVersion]) -> list[ModelVersion]:
+        """For each adapter whose base version waits for the GPUs, its last version for the base that has them.
+
+        ``_kept_for_successor`` only keeps what is loaded; this holds after a restart or a start from zero too.
+        """
+        items = self._site_models.items
+        waiting = {
+            version.name: (version, base.in_the_way)
+            for version in chosen
+            if version.kind.is_adapter and (base := items.get(base_key(version))) is not None and base.in_the_way
+        }
+        usable = []
+        for version in self.loadable().values() if waiting else ():
+            if version.name in waiting and version.kind.is_adapter and not version.is_retired:
+                successor, in_the_way = waiting[version.name]
+                is_former = version.published_ms <= successor.published_ms and base_key(version) in in_the_way
+                if is_former and self._may_stay(version) and not self._rollouts.deployed.is_passed_over(version):
+                    usable.append(version)
+        # The one that has answered here is better than a later one, which may never have been deployed.
+        usable.sort(key=lambda version: (model_key(version.name, version.version) in items, version.published_ms))
+        present = {(version.name, version.version) for version in chosen}
+        best = {version.name: version for version in usable}
+        return [version for version in best.values() if (version.name, version.version) not in present]
 
     def _list_moves(self, placed: Sequence[Placement]) -> Iterator[Move]:
         """Yield the models that this site has served, that are now placed elsewhere, and that need not stop at once."""
@@ -309,6 +398,8 @@ class ModelVersions:
             served = self._usable(remembered)
             successor = self._rollouts.model(deployment.model, deployment.version)
             if served is None or successor is None or lacking_software(served, self.abilities):
+                continue
+            if self.bases.is_decided and self.bases.why_elsewhere(served):
                 continue
             if all(is_within(place, label, groups) for label in (deployment.jurisdictions, successor.residency)):
                 yield Move(placement, served, successor)

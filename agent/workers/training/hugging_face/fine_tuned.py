@@ -24,6 +24,7 @@ from agent.logic.training.code_report_filter import NOT_MERGED, NOT_PUBLISHED
 from agent.logic.training.trainer_messages import AttemptFailed, PublishedKind
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.training.model_outputs import named_tensors
+from agent.workers.training.state_dicts import is_shared
 
 ERROR_MAX = 2e-3
 """Allowed difference after merging, as a share of the largest output. Sums in another order make about 1e-5."""
@@ -53,8 +54,12 @@ def published_kind(model: nn.Module) -> PublishedKind:
 class FineTuned:
     """A job's model, with the tokenizer and the names of classes that belong to it."""
 
-    def __init__(self, model: nn.Module, bundle: CodeBundle, source: Path, variables: Iterable[object]) -> None:
+    def __init__(
+        self, model: nn.Module, bundle: CodeBundle, source: Path, variables: Iterable[object], publish_base: str = ""
+    ) -> None:
         """``source``: the code's folder. ``variables``: those at the top of its main file."""
+        self.publish_base = publish_base
+        """As in ``Job``."""
         self.model, self.inner = model, transformers_model(model)
         self._bundle, self._base, self._variables = bundle, source / FOLDER, [*variables]
         self.is_detector = bundle.is_detector
@@ -77,13 +82,17 @@ class FineTuned:
             return f"peft cannot merge this {type(config).__name__} into the weights"
         return ""
 
+    def list_shared(self) -> list[str]:
+        """Return the names of the parameters that the sites exchange."""
+        return [name for name, _ in self.model.named_parameters() if is_shared(name, self._bundle.share)]
+
     def tokenizer(self) -> Any:
         """Return the code's tokenizer, to which it may have added tokens or a template, or else that of the base.
 
         Raises:
             AttemptFailed: the code has several.
         """
-        from transformers import AutoTokenizer, PreTrainedTokenizerBase  # noqa: PLC0415 - the job brings it
+        from transformers import PreTrainedTokenizerBase  # noqa: PLC0415 - the job brings it
 
         own = {id(variable): variable for variable in self._variables if isinstance(variable, PreTrainedTokenizerBase)}
         if len(own) > 1:
@@ -93,8 +102,12 @@ class FineTuned:
                 mend="keep one",
                 summary=NOT_PUBLISHED,
             )
-        if own:
-            return own.popitem()[1]
+        return own.popitem()[1] if own else self.load_base_tokenizer()
+
+    def load_base_tokenizer(self) -> Any:
+        """Return the tokenizer as the base has it; None if it has none."""
+        from transformers import AutoTokenizer  # noqa: PLC0415 - the job brings it
+
         if not any(self._base.glob("tokenizer*")) and not any(self._base.glob("vocab.*")):
             return None  # transformers would make an empty one
         return AutoTokenizer.from_pretrained(self._base, trust_remote_code=False)

@@ -56,6 +56,15 @@ def shown(clock, rows, **more):
     return watch.describe().splitlines()
 
 
+def test_an_engine_may_load_for_hours_while_it_advances_and_its_step_is_shown(clock):
+    def answer_at(now):
+        return {"pending": [LOADING | {"reason": f"vLLM is starting: loading the weights ({min(now // 100, 90)} %)"}]}
+
+    assert watch_until_over(clock, WaitLimit(120, is_hard=False), answer_at) == 9000 + WORK_S_MAX + 110
+    pending = [*answer_at(4000)["pending"], LOADING | {"site": "van"}]
+    assert shown(clock, [], pending=pending) == ["shop: vLLM is starting: loading the weights (40 %)", "loading at van"]
+
+
 def test_an_unknown_rate_is_not_shown_as_zero_and_a_site_cannot_move_the_cursor(clock):
     flowing = {"bytes": 50 * MIB, "bytes_per_s": MIB, "left_s": 50, "received_bytes": MIB, "saved_bytes": 49 * MIB}
     waiting = {"bytes": 0, "received_bytes": 0, "waits_for": "retry", "why": "no\x1b[2J"}

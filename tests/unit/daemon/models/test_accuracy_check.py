@@ -17,6 +17,7 @@ from agent.logic.site.site_events_and_effects import AccuracyRequirement, LoadMo
 from agent.wire.accuracy_messages import AccuracyReply
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.data_minimum import Minimum
+from agent.wire.model_kinds import ADAPTER, FOLDER_KINDS
 from tests.unit.daemon.models.fake_workers import PLAN
 
 
@@ -90,3 +91,14 @@ async def test_no_accuracy_is_measured_on_samples_of_a_former_residency(tmp_path
     write_marks(tmp_path / "labelled", {("DE",)})
     events = await events_of_judging(replace(PLAN, holdouts={"d": Holdout(tmp_path / "labelled", ("m",))}))
     assert OUTDATED in events[-1].reason
+
+
+@pytest.mark.parametrize("kind", [ADAPTER, *FOLDER_KINDS.values()], ids=lambda kind: kind.name)
+async def test_a_model_in_an_engine_is_reported_as_not_measured(kind) -> None:
+    events, loaded = [], []
+    gate = AccuracyCheck(plan_with(""), SimpleNamespace(feed=events.append), None, iter(()), None)
+    version = ModelVersion("m", "1", bytes(32), 1, "onnx", ()).as_kind(kind)
+    gate.admit(LoadModel(bytes(8), version, AccuracyRequirement("d", 0.9, "label")), loaded.append)
+    await asyncio.sleep(0)
+    assert [load.judged for load in loaded] == [None]
+    assert "cannot be measured" in events[0].why_skipped

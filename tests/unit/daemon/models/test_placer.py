@@ -10,6 +10,7 @@ import pytest
 from agent.daemon.health.status import reasons_of
 from agent.daemon.models import gpu_driver_wait, health, placer, shared_workers, workers
 from agent.foundation.backoff import Backoff
+from agent.logic.serving import model_placement, placement_ledger
 from agent.logic.site.site_events_and_effects import (
     BlobDamaged,
     LoadModel,
@@ -19,12 +20,13 @@ from agent.logic.site.site_events_and_effects import (
     UnloadModel,
 )
 from agent.wire import worker_messages
-from agent.wire.catalog_documents import ModelVersion
-from agent.wire.gateway_control_messages import MovableModels, Traffic, model_key
+from agent.wire.catalog_documents import GpuNeeds, ModelVersion
+from agent.wire.engines import ENGINES
+from agent.wire.gateway_control_messages import BEING_LOADED, MovableModels, Traffic, model_key
 from agent.wire.membership_records import Device
-from agent.wire.model_kinds import GGUF, KINDS, LANGUAGE, ONNX, PIPELINE
-from agent.wire.worker_messages import GpuReading, ModelLoaded, Pong, WorkerReady
-from agent.wire.worker_settings import GPU_REQUIRED, DeviceSettings, LlamaServerSettings, OnnxSettings
+from agent.wire.model_kinds import FOLDER_KINDS, GGUF, KINDS, LANGUAGE, ONNX, PIPELINE
+from agent.wire.worker_messages import GpuReading, ModelLoaded, ModelRefused, Pong, WorkerReady
+from agent.wire.worker_settings import GPU_REQUIRED, DeviceSettings, EngineSettings, OnnxSettings
 from tests.unit.daemon.models.fake_workers import Supervised
 
 UP = WorkerReady("onnxruntime", "landlock 7, seccomp")
@@ -37,8 +39,10 @@ class Rig(Supervised):
         while not all(task.done() for task in self.tasks):
             await super().settled()
 
-    async def push(self, name, kind, size, number="1"):
-        version = ModelVersion(name, number, await self.blobs.put_bytes(name.encode()), size, "onnx", ())
+    async def push(self, name, kind, size, number="1", needs=None):
+        version = ModelVersion(
+            name, number, await self.blobs.put_bytes(name.encode()), size, "onnx", (), gpu_needs=needs
+        )
         self.workers.model(LoadModel(key := model_key(name, number), version.as_kind(kind)))
         await self.settled()
         return key
@@ -76,7 +80,9 @@ async def rig(tmp_path, monkeypatch):
         devices=gpus,
         providers=(CUDA, CPU),
         pinned_gpus=pins,
-        llama_server=LlamaServerSettings("llama-server"),
+        engines={
+            name: EngineSettings(name, engine=name, gpus=gpus, adapters=32, adapter_rank_max=40) for name in ENGINES
+        },
     )
     for child, free in zip(made.shared, (300, 1000), strict=True):
         child.says(Pong(gpu=GpuReading(free, 1000)), UP)
@@ -209,7 +215,9 @@ async def test_gpu_settings_for_a_model_that_is_not_published_are_reported(rig):
 
 
 EACH_GPU_KIND = pytest.mark.parametrize(
-    "kind", [kind for kind in KINDS.values() if kind.is_shared or kind.tries_gpu], ids=lambda kind: kind.name
+    "kind",
+    [kind for kind in KINDS.values() if (kind.is_shared or kind.tries_gpu) and kind.engine not in FOLDER_KINDS],
+    ids=lambda kind: kind.name,
 )
 AWAITS_DRIVER = Pong(gpu=GpuReading(awaits="driver"))
 
@@ -273,3 +281,106 @@ async def test_a_gguf_model_that_lacked_room_beside_its_former_version_is_loaded
     rig.workers.model(UnloadModel(former, is_at_once=True))
     await rig.settled()
     assert [child.is_stopped for child in rig.children] == [True, True, False]
+
+
+GIB = 1 << 30
+VLLM = FOLDER_KINDS["vllm"]
+
+
+@pytest.fixture
+def large(rig):
+    for child in rig.shared:
+        child.says(Pong(gpu=GpuReading(23 * GIB, 24 * GIB)))
+    return rig
+
+
+async def push_engine(rig, name, gib, number="1"):
+    return await rig.push(name, VLLM, gib * GIB, number, GpuNeeds(gib * GIB, (1, 2)))
+
+
+async def test_an_engine_gets_its_gpus_and_share_and_is_listed_on_each(large):
+    await push_engine(large, "chat", 30)
+    assert (large.children[0].settings.gpus, large.children[0].settings.gpu_share) == (("0", "1"), 0.9)
+    assert large.on_gpus() == [["chat:1"], ["chat:1"]]
+
+
+async def test_an_engine_that_can_never_fit_is_refused_without_a_start(large):
+    await push_engine(large, "pinned", 30)
+    assert (large.children, large.events[-1].is_temporary) == ([], False)
+    assert "may use 90% of 1 x 24.0 GiB" in large.events[-1].reason
+
+
+async def test_the_room_for_adapters_counts_with_the_rank_that_the_engine_gets(large):
+    needs = GpuNeeds(18 * GIB, (1, 2), adapter_bytes=2 * GIB // (8 * 64), adapter_bytes_each=GIB // (8 * 64))
+    await large.push("pinned", VLLM, GIB, needs=needs)
+    assert "1 x 22.5 GiB or 2 x 12.5 GiB" in large.events[-1].reason
+    assert "lower adapter_rank_max or set adapters = 0" in large.events[-1].reason
+    await large.push("chat", VLLM, GIB, needs=needs)
+    assert [child.settings.gpus for child in large.children] == [("0", "1")]
+
+
+@pytest.mark.parametrize(
+    ("cause", "counts"),
+    [
+        ("torch.OutOfMemoryError: CUDA out of memory.", [1, 2]),
+        ("ValueError: Cannot auto-fit max_model_len: not enough GPU memory available", [1, 2]),
+        ("ValueError: Loaded weights leave no GPU memory for the KV cache", [1, 2]),
+        ("ValueError: the architecture is not supported", [1]),
+    ],
+)
+async def test_an_engine_that_runs_out_of_memory_gets_more_gpus_until_there_are_none(large, cause, counts):
+    key = await large.push("chat", VLLM, GIB, needs=GpuNeeds(19 * GIB, (1, 2, 4)))
+    for attempt in range(len(counts)):
+        large.children[attempt].says(UP)
+        await large.settled()
+        large.children[attempt].says(ModelRefused(key, cause))
+        await large.settled()
+    assert [len(child.settings.gpus) for child in large.children] == counts
+    assert large.events[-1] == ModelFailed(key, cause)
+
+
+async def test_a_version_starts_only_when_the_worker_of_the_former_one_has_ended(large):
+    former = await push_engine(large, "chat", 30)
+    await large.answer(large.children[0])
+    key = await push_engine(large, "chat", 30, "2")
+    reason = "it waits for room on the GPUs: chat:1 has GPU 0,1"
+    assert large.events[-1] == ModelFailed(key, reason, is_temporary=True, lacks_room=True, in_the_way=(former,))
+    ended = asyncio.Event()
+    large.children[0].stop = ended.wait
+    large.workers.model(UnloadModel(former, is_at_once=True))
+    large.workers.placer.changed()
+    await asyncio.sleep(0.05)
+    assert len(large.children) == 1
+    ended.set()
+    await large.settled()
+    assert (len(large.children), large.events[-1]) == (2, ModelFailed(key, BEING_LOADED, is_temporary=True))
+
+
+async def test_an_engine_that_was_unloaded_is_not_ready_from_its_next_request_until_it_is_back(large, monkeypatch):
+    monkeypatch.setattr(placement_ledger, "ENGINE_KEPT_S", 0.0)
+    monkeypatch.setattr(model_placement, "IDLE_S", 0.0)
+    chat = await push_engine(large, "chat", 30)
+    await large.answer(large.children[0])
+    other = await push_engine(large, "other", 30)
+    await large.answer(large.children[1])
+    assert (large.on_gpus(), large.movable()) == ([["other:1"]] * 2, {chat, other})
+    monkeypatch.setattr(placement_ledger, "ENGINE_KEPT_S", 300.0)
+    monkeypatch.setattr(model_placement, "IDLE_S", 10.0)
+    await large.ask(chat, other)
+    await large.ask(chat, other)
+    assert (large.events[-1].key, large.events[-1].lacks_room, large.movable()) == (chat, True, {other})
+
+
+async def test_llama_server_does_not_spread_over_a_gpu_that_an_engine_is_about_to_take(large):
+    await push_engine(large, "pinned", 10)
+    await large.push("wide", GGUF, 30 * GIB)
+    assert [child.environment["CUDA_VISIBLE_DEVICES"] for child in large.children] == ["0", "1"]
+
+
+async def test_an_engine_waits_for_a_late_driver(large):
+    large.workers.placer.take_reading("0", AWAITS_DRIVER.gpu, GpuReading())
+    await push_engine(large, "pinned", 10)
+    assert large.events[-1].reason == "it waits for room on the GPUs: CUDA cannot open GPU 0"
+    large.shared[0].says(Pong(gpu=GpuReading(23 * GIB, 24 * GIB)))
+    await large.ask()
+    assert large.children[0].settings.gpus == ("0",)

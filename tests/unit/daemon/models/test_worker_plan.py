@@ -1,20 +1,28 @@
 """The operator's settings and the hardware decide which workers start, and with what."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from agent.config.sections.serving import LlamaServerSection, ModelCodeSection, ServingSection, UpstreamSection
+from agent.config.sections.serving import (
+    EngineSection,
+    LlamaServerSection,
+    ModelCodeSection,
+    ServingSection,
+    UpstreamSection,
+)
 from agent.config.settings import SiteSettings
 from agent.daemon.models.worker_plan import WorkerPlan, find_worker, worker_plan
 from agent.drivers.processes.shared_memory import SLOTS_MAX
 from agent.foundation.errors import NotFound
+from agent.logic.serving.engine_memory import plan_adapter_slots, why_never_fits
 from agent.logic.serving.fair_queue import flow_requests_max
-from agent.wire.catalog_documents import ModelVersion
-from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, PIPELINE, UPSTREAM, ModelKind
+from agent.wire.catalog_documents import GpuNeeds, ModelVersion
+from agent.wire.model_kinds import CODE, FOLDER_KINDS, KINDS, LANGUAGE, PIPELINE, UPSTREAM, ModelKind
 from agent.wire.worker_messages import TO_WORKER
 from agent.wire.worker_settings import DeviceSettings, OnnxSettings, UpstreamSettings
 
@@ -24,7 +32,8 @@ BIG = UpstreamSection("http://127.0.0.1:1/v1", Path("/key"), "BIG_KEY", requests
 
 def plan(threads: int = 1, gpus: Sequence[str] = (), providers: Sequence[str] = ("CPU",), **serving: Any) -> WorkerPlan:
     hardware: Any = SimpleNamespace(inference_threads=threads, run_threads=threads + 1, gpus=gpus, providers=providers)
-    settings = SiteSettings(serving=ServingSection(**serving), upstreams={"big": BIG})
+    engines = dict.fromkeys(FOLDER_KINDS, EngineSection("/bin/true"))
+    settings = SiteSettings(serving=ServingSection(**serving), upstreams={"big": BIG}, engines=engines)
     return worker_plan(settings, hardware, "berlin")
 
 
@@ -107,7 +116,7 @@ def test_a_trial_has_the_limits_of_the_shared_workers_and_one_thread() -> None:
     )
 
 
-@pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
+@pytest.mark.parametrize("kind", [kind for kind in KINDS.values() if not kind.is_adapter], ids=lambda kind: kind.name)
 def test_only_the_worker_of_an_upstream_hears_of_it_and_the_key_is_in_no_message(
     kind: ModelKind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -149,8 +158,8 @@ def test_each_of_many_mig_slices_has_a_worker() -> None:
 def test_a_model_is_pinned_only_to_gpus_that_have_a_worker_for_it() -> None:
     found = plan(7, ("0", "1", "2"), workers=2, model_gpus=("m=1,2",))
     assert found.gpus_for(VERSION) == ("1", "2")
-    assert "names GPU 2" in found.wrong_pin(VERSION)
-    assert not found.wrong_pin(VERSION.as_kind(LANGUAGE))
+    assert "names GPU 2" in found.why_no_device(VERSION)
+    assert not found.why_no_device(VERSION.as_kind(LANGUAGE))
 
 
 def test_several_pins_of_one_model_add_up():
@@ -162,3 +171,47 @@ def test_a_kind_whose_feature_is_missing_is_refused(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr("agent.daemon.models.worker_plan.list_features", tuple)
     with pytest.raises(NotFound, match="no worker for models of the kind library"):
         plan().dedicated(VERSION.as_kind(KINDS["library"], ""))
+
+
+@pytest.mark.parametrize(
+    ("engine", "gpus", "allowed", "gib", "why"),
+    [
+        ("vllm", (), (), 1, "vLLM needs a GPU, and this site has none"),
+        ("vllm", ("0",), ("1",), 1, "engines.vllm.gpus names GPU 1, but the site has 0"),
+        ("vllm", ("0", "1"), ("1",), 1, "serving.model_gpus names no GPU for it that is in engines.vllm.gpus"),
+        ("transformers", (), (), 9, "it needs 9.0 GiB of memory, and the machine has 8.0 GiB"),
+        ("transformers", ("0",), ("0",), 9, ""),
+        ("transformers", (), (), 7, ""),
+    ],
+)
+def test_a_model_that_an_engine_cannot_run_here_is_refused(
+    engine: str, gpus: tuple[str, ...], allowed: tuple[str, ...], gib: int, why: str
+) -> None:
+    found = plan(gpus=gpus, model_gpus=("m=0",) * len(gpus[:1]))
+    found = replace(found, machine_bytes=8 << 30, engines={engine: replace(found.engines[engine], gpus=allowed)})
+    version = replace(VERSION, gpu_needs=GpuNeeds(gib << 30)).as_kind(FOLDER_KINDS[engine])
+    assert found.why_no_device(version).partition(";")[0] == why
+    assert found.dedicated(version).settings.gpus == ()
+
+
+# Two bytes for each input and output of a layer's matrices, of which each GPU has a copy of the model's width.
+LLAMA_70B = GpuNeeds(134 << 30, adapter_bytes=80 * 2 * 104_448, adapter_bytes_each=80 * 2 * 7 * 8192)
+QWEN_30B_A3B = GpuNeeds(58 << 30, adapter_bytes=48 * 2 * 304_128, adapter_bytes_each=48 * 2 * 388 * 2048)
+SMOL_135M = GpuNeeds(440 << 20, adapter_bytes=30 * 2 * 6144, adapter_bytes_each=30 * 2 * 7 * 576)
+
+
+@pytest.mark.parametrize(
+    ("needs", "rank", "slots"),
+    [(LLAMA_70B, 64, 8), (SMOL_135M, 64, 8), (QWEN_30B_A3B, 64, 1), (QWEN_30B_A3B, 16, 7), (QWEN_30B_A3B, 256, 1)],
+)
+def test_the_engine_starts_with_the_adapter_slots_that_are_in_proportion_to_the_model(needs, rank, slots):
+    found = plan(gpus=("0",))
+    found = replace(found, engines={"vllm": replace(found.engines["vllm"], adapter_rank_max=rank)})
+    version = replace(VERSION, gpu_needs=needs).as_kind(FOLDER_KINDS["vllm"])
+    assert plan_adapter_slots(found.dedicated(version).settings) == (slots, rank)
+    assert found.find_gpu_needs(version).adapter_bytes == slots * rank * needs.adapter_bytes
+
+
+def test_a_mixture_of_experts_with_30_billion_parameters_fits_one_gpu_of_80_gb_by_default():
+    version = replace(VERSION, gpu_needs=QWEN_30B_A3B).as_kind(FOLDER_KINDS["vllm"])
+    assert not why_never_fits(plan(gpus=("0",)).find_gpu_needs(version), [81_559 << 20])

@@ -411,3 +411,20 @@ async def test_a_late_request_keeps_only_its_own_slot_of_a_shared_connection(rig
     script.answer(rings[1], b"2")
     assert [(await other).body for other in others] == [b"2", b"3"]
     assert not script.process.held
+
+
+async def test_an_engine_gets_only_as_many_requests_as_it_can_run_now(rig: Rig) -> None:
+    script = rig.start(slots=4)
+    asked = [rig.ask(b"x", application=number) for number in range(5)]
+    rings = [await script.heard() for _ in range(4)]
+    rig.pool.add(script.process, 2)
+    assert rig.pool.runners == 2
+    for ring, task in zip(rings[:2], asked, strict=False):
+        script.answer(ring)
+        await task
+    assert len(script.process.held) == 2, "the fifth waits for the queue of the site"
+    rig.pool.add(script.process, 3)
+    for ring in (*rings[2:], await script.heard()):
+        script.answer(ring)
+    await asyncio.gather(*asked)
+    assert (rig.pool.runners, len(rig.pool._places._free)) == (3, 3)

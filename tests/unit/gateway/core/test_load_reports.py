@@ -11,6 +11,7 @@ from agent.foundation.ids import SiteId
 from agent.gateway.core.load_reports import LOAD_HEADER, WAIT_HEADER, add_load, note_load
 from agent.gateway.core.peer_calls import PeerResponse
 from agent.gateway.core.shared_state import SiteState
+from agent.logic.routing.router import Router
 from agent.wire.gateway_control_messages import PeerLoad, model_key
 from agent.wire.gateway_settings import GatewayLimits
 
@@ -25,6 +26,7 @@ def heard(headers, in_flight: int = 0) -> set[PeerLoad]:
 
 async def test_a_sender_learns_load_and_wait_without_its_own_requests() -> None:
     state = Mock(slots=8, admission=Mock(in_flight=6), code=Mock(pools={KEY: Mock(wait_us=250_000)}))
+    state.router = Router(Random(1))
     response = web.Response()
     await add_load(state, SimpleNamespace(match_info={"model": "m", "version": "1"}), response)
     assert heard(response.headers, in_flight=2) == {PeerLoad(SITE, b"", 0.5, 2.0), PeerLoad(SITE, KEY, 250.0, 2.0)}

@@ -58,3 +58,35 @@ def test_such_a_job_travels_only_in_a_form_that_older_sites_cannot_read(text):
     assert BODIES.unpack(BODIES.pack(job)) == job
     with pytest.raises(Malformed, match="older sites would ignore"):
         BODIES.unpack(Tagged({3: type(job)}).pack(replace(job, update_bits=32)))
+
+
+ADAPTER = {"name": "a", "dataset": "d", "code": "00" * 32, "base": "00" * 32, "publish": "m", "publish_base": "smol:1"}
+RECIPE = {"name": "a", "dataset": "d", "recipe": "causal-lm", "base": "b", "publish": "m", "publish_base": "smol"}
+
+
+def test_a_job_with_an_adapter_travels_only_to_sites_that_know_adapters():
+    job = parse_job_file(ADAPTER).job(identifier="a-1", committee=())
+    assert (job.publish_as, capability_for_job(job)) == ("adapter", Capability.ENGINES)
+    assert not job.is_split, "it trains as it would without publish_base"
+    assert BODIES.unpack(BODIES.pack(job)) == job
+    with pytest.raises(Malformed, match="older sites would ignore"):
+        BODIES.unpack(Tagged({3: type(job)}).pack(job))
+
+
+@pytest.mark.parametrize(
+    ("keys", "said"),
+    [
+        (RECIPE, "the job trains all weights"),
+        (ADAPTER | {"publish": ""}, "does nothing without publish"),
+        (ADAPTER | {"publish": "smol"}, "give the adapter another name"),
+        (ADAPTER | {"publish_base": "smol:"}, "NAME or NAME:VERSION"),
+        (ADAPTER | {"publish_base": "", "publish_as": "adapter"}, "needs publish_base"),
+        (ADAPTER | {"publish_as": ""}, "publish_as does not go with publish_base"),
+        (ADAPTER | {"base": ""}, "train a LoRA adapter on a base"),
+        (RECIPE | {"recipe": "detector"}, "does not go with"),
+    ],
+)
+def test_publish_base_is_refused_where_no_adapter_can_come_of_it(keys, said):
+    with pytest.raises(UsageError) as caught:
+        parse_job_file(keys)
+    assert said in caught.value.why

@@ -16,7 +16,7 @@ from agent.logic.site.code_permission import CodePermission
 from agent.wire.catalog_documents import Deployment, Policy, Scope, Stamp, Submitter, UnknownDocument
 from agent.wire.documents.applied_file import AppliedFile
 from agent.wire.documents.fallback import Fallback
-from agent.wire.model_kinds import UPSTREAM
+from agent.wire.model_kinds import ADAPTER, UPSTREAM
 from tests.unit.logic.identity.publisher_keys import INVITATION, OTHER, TEAM, author, fraud, public
 from tests.unit.logic.site.sites_of_one_cluster import a_job, deployment, model
 
@@ -36,6 +36,7 @@ def check(body, publisher=PUBLISHER, key=TEAM, at_ms=AT_MS, claims=()):
         VERSION,
         replace(VERSION, is_retired=True),
         VERSION.as_kind(UPSTREAM, "gpu/llama"),
+        replace(VERSION.as_kind(ADAPTER), base="public:1"),
         deployment(name="fraud-a", sites=("berlin",)),
         replace(deployment(name="fraud-a", sites=("berlin", "paris")), replicas=1, is_active=False),
         Fallback("fallback", "fraud-a", "fraud-a", "fraud-b"),
@@ -43,6 +44,7 @@ def check(body, publisher=PUBLISHER, key=TEAM, at_ms=AT_MS, claims=()):
         AppliedFile("file", "fraud", "fleet.toml"),
         AppliedFile("file", "fraud-test", "fleet.toml"),
         JOB,
+        replace(JOB, publish_as="adapter", publish_base="public:1"),
         replace(JOB, publish="", deploy_sites=()),
     ],
 )
@@ -57,6 +59,7 @@ def test_documents_within_the_scope_are_valid(body):
         (model(name="Fraud-a"), "change the model Fraud-a"),
         (model(name="public"), "change the model public"),
         (VERSION.as_kind(UPSTREAM, "paid/gpt"), "upstream paid"),
+        (replace(VERSION.as_kind(ADAPTER), base="ads:1"), "an adapter of ads"),
         (replace(VERSION, published_ms=AT_MS + 3_600_000), "dated later"),
         (deployment(name="ads", sites=("berlin",)), "change the model ads"),
         (deployment(name="fraud-a"), "at every site"),
@@ -68,6 +71,7 @@ def test_documents_within_the_scope_are_valid(body):
         (Fallback("fallback", "ads", "fraud-a", "fraud-b"), "fallback of ads"),
         (AppliedFile("file", "ads", "fleet.toml"), "a file with the name"),
         (replace(JOB, publish="ads"), "change the model ads"),
+        (replace(JOB, publish_as="adapter", publish_base="ads:1"), "an adapter of ads"),
         (replace(JOB, deploy_sites=()), "at every site"),
         (replace(JOB, id="train-00000001"), "another key has submitted"),
         (Policy("policy", "fraud-a", ("DE",)), "the kind policy"),

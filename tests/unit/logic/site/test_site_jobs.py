@@ -360,14 +360,15 @@ def test_a_data_set_is_closed_to_jobs_that_it_does_not_list(patterns, is_open):
     assert ("data" in site.permissions(a_job("j-1", site.me))) == is_open
 
 
-def test_a_site_outside_the_residency_and_an_older_one_have_different_reasons(monkeypatch) -> None:
+@pytest.mark.parametrize("keys", [{"round_steps": 5}, {"publish": "m", "publish_base": "smol:1"}])
+def test_a_site_outside_the_residency_and_an_older_one_have_different_reasons(monkeypatch, keys) -> None:
     world = World()
     hub, old, far = world.fleet("DE", "DE", "US")
     monkeypatch.setattr(
         "agent.logic.site.jobs.supports",
         lambda record, capability: record.site != old.site.me or capability < Capability.SPLITS_JOBS,
     )
-    entries = with_parameters(world, hub, residency=("DE",), round_steps=5).aggregation.entries
+    entries = with_parameters(world, hub, residency=("DE",), **keys).aggregation.entries
     assert entries[old.site.me].reason == "its Atoll is too old for this job; upgrade it"
     assert entries[far.site.me].reason == "its jurisdiction is not allowed"
 

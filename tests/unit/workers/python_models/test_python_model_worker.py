@@ -6,8 +6,9 @@ from pathlib import Path
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.wire.worker_messages import FROM_WORKER, TO_WORKER, LivenessCheck, LoadModel, ModelRefused, Pong
-from agent.workers.python_models.python_model_worker import CodeWorker, make_folder
+from agent.workers.python_models.python_model_worker import PREFIX, CodeWorker
 from agent.workers.runtime.control_channel import ControlChannel
+from agent.workers.runtime.process_folder import make_process_folder
 
 
 def test_a_damaged_file_is_refused_and_the_process_stays(tmp_path: Path) -> None:
@@ -31,10 +32,10 @@ def test_a_damaged_file_is_refused_and_the_process_stays(tmp_path: Path) -> None
 
 
 def test_folders_of_ended_processes_are_removed(tmp_path: Path) -> None:
-    mine = make_folder(tmp_path)
+    mine = make_process_folder(tmp_path, PREFIX)
     ended = tmp_path / f"atoll-code-{2**22 + 1}-x"  # above Linux's largest process id
     (ended / "deep").mkdir(parents=True)
-    other = make_folder(tmp_path)
+    other = make_process_folder(tmp_path, PREFIX)
     assert sorted(tmp_path.iterdir()) == sorted([mine, other])
     assert str(os.getpid()) in mine.name
     assert mine.stat().st_mode & 0o777 == 0o700

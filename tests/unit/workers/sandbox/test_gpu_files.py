@@ -2,7 +2,9 @@
 
 from pathlib import Path
 
-from agent.workers.sandbox.gpu_files import gpu_devices, readable
+import pytest
+
+from agent.workers.sandbox.gpu_files import gpu_devices, readable, select_gpus
 
 
 def devices(folder: Path, *names: str) -> None:
@@ -25,6 +27,29 @@ def test_the_gpu_of_a_jetson_has_files_of_its_own(tmp_path: Path) -> None:
     assert [device.name for device in gpu_devices(None, tmp_path)] == expected
     assert [device.name for device in gpu_devices(0, tmp_path)] == expected
     assert gpu_devices(-1, tmp_path) == ()
+
+
+@pytest.mark.parametrize(
+    ("names", "files", "inside"),
+    [
+        ([], "", []),
+        (["0"], "nvidia2 nvidiactl", ["0"]),
+        (["2"], "nvidia1 nvidiactl", ["0"]),
+        (["2", "1"], "nvidia0 nvidia1 nvidiactl", ["1", "0"]),
+        (["GPU-1f"], "nvidia1 nvidiactl", ["0"]),
+        (["MIG-7"], "nvidia0 nvidia1 nvidia2 nvidiactl", ["MIG-7"]),
+    ],
+)
+def test_an_engine_gets_the_files_of_its_gpus_and_their_numbers_among_those(
+    tmp_path: Path, names: list[str], files: str, inside: list[str]
+) -> None:
+    devices(tmp_path / "dev", "nvidia0", "nvidia1", "nvidia2", "nvidiactl")
+    for bus, minor in {"0f": 2, "15": 3, "51": 0, "a0": 1}.items():  # the second is outside this site's container
+        folder = tmp_path / f"proc/driver/nvidia/gpus/0000:{bus}:00.0"
+        folder.mkdir(parents=True)
+        (folder / "information").write_text(f"GPU UUID: \t GPU-{minor}f00\nDevice Minor: \t {minor}\n")
+    found, numbers = select_gpus(names, tmp_path)
+    assert ([device.name for device in found], numbers) == (files.split(), inside)
 
 
 def test_the_folders_of_drivers_can_be_read(tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ if PROVES:
         "process/jobs/test_misbehaving_code_process.py",
         "process/jobs/test_job_code_process.py",
         "process/jobs/test_torchrun_process.py",
-        "unit/features/model_servers/workers/test_llama_server_process.py",
+        "unit/features/model_servers/workers/engines/llama_server/test_llama_server_engine.py",
     ]
 START = """
 import ctypes, errno, os, threading

@@ -169,7 +169,7 @@ class OpenAiApi:
                                 else asking.create_task(self._is_listed(model, request_id))
                             )
                             allowed.append((model, asked))
-        found = (_describe_model(request, model) for model, asked in allowed if asked is None or asked.result())
+        found = (_describe_model(request, client, model) for model, asked in allowed if asked is None or asked.result())
         start = b'"has_more":false' if _is_anthropic(request) else b'"object":"list"'
         return await json_list(in_turns(found), b'{%b,"data":' % start, b"}")
 
@@ -191,7 +191,7 @@ class OpenAiApi:
         if self._state.view.versions(name):
             found = resolve(self._state.view, name, version or None)
             if await self._is_listed(found, read_request_id(request.headers)):
-                return json_response(_describe_model(request, found))
+                return json_response(_describe_model(request, client, found))
         raise _no_model(self._state.view, name)
 
     async def embed(self, request: web.Request, client: Client) -> web.StreamResponse:
@@ -428,8 +428,11 @@ def _is_anthropic(request: web.Request) -> bool:
     return VERSION_HEADER in request.headers
 
 
-def _describe_model(request: web.Request, model: KnownModel) -> dict[str, Any]:
+def _describe_model(request: web.Request, client: Client, model: KnownModel) -> dict[str, Any]:
     if _is_anthropic(request):
         named = {"id": model.name, "type": "model", "display_name": model.name}
         return {**named, "created_at": "1970-01-01T00:00:00Z"}
-    return {"id": model.name, "object": "model", "created": 0, "owned_by": "atoll"}
+    described = {"id": model.name, "object": "model", "created": 0, "owned_by": "atoll"}
+    return (
+        {**described, "parent": model.base_name} if model.base_name and client.may_use(model.base_name) else described
+    )

@@ -44,7 +44,7 @@ _TRUNCATION: Final[Schema] = {
     "truncate_prompt_tokens": {"anyOf": [_COUNT, {"const": -1}]},
     "truncation_side": {"enum": ["left", "right"]},
 }
-_LISTED = _object({"id": TEXT, "object": {"const": "model"}})
+_LISTED = _object({"id": TEXT, "object": {"const": "model"}}, parent={**TEXT, "description": "The base of an adapter"})
 _RESULT = _object(
     {"index": {"type": "integer"}, "relevance_score": {"type": "number"}}, document=_object({"text": TEXT})
 )

@@ -25,11 +25,12 @@ from agent.foundation.errors import AtollError
 from agent.wire.worker_messages import LoadModel, ModelLoaded
 from agent.wire.worker_settings import LanguageSettings
 from agent.workers.onnx.providers import check_required
-from agent.workers.python_models.python_model_worker import make_folder
+from agent.workers.python_models.python_model_worker import PREFIX
 from agent.workers.runtime.control_channel import ControlChannel
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.gpu_duties import DUTIES
 from agent.workers.runtime.model_files import Source
+from agent.workers.runtime.process_folder import make_process_folder
 from agent.workers.runtime.session import CPU_PROVIDER, CUDA_PROVIDER
 from agent.workers.runtime.smoke_tests import check_golden
 from agent.workers.sandbox.cuda_driver import find_awaited_step
@@ -110,7 +111,7 @@ def main() -> NoReturn:
     exit_with_parent()
     control = ControlChannel(BlockingChannel.from_descriptor(inherited_descriptor()))
     given = control.settings(LanguageSettings)
-    folder = make_folder(Path(tempfile.gettempdir()))
+    folder = make_process_folder(Path(tempfile.gettempdir()), PREFIX)
     tempfile.tempdir = str(folder)
     os.environ |= dict.fromkeys(("HOME", "TMPDIR", "TORCHINDUCTOR_CACHE_DIR"), str(folder))
     os.environ |= {"HF_HUB_OFFLINE": "1", "HF_HUB_DISABLE_PROGRESS_BARS": "1", "USE_HUB_KERNELS": "NO"}

@@ -7,6 +7,7 @@ from typing import Any
 
 from agent.foundation.errors import UsageError
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
+from agent.wire.engines import ENGINES
 from agent.wire.limits import MEMBERS_MAX
 
 TABLE_FILES = ("rows", "answers")
@@ -19,21 +20,31 @@ KEYS = (
     "version",
     "hub",
     "files",
+    "folder",
     "sites",
     "everywhere",
     "residency",
     "may_remove",
     "reset_options",
+    "engine",
+    "engine_options",
+    "base",
+    "ignore_base_name",
     *TABLE_FILES,
     *TABLE_TEXTS,
 )
 FILES_MAX = 1000
 """A model's folder has a few dozen."""
 PATH_BYTES_MAX = 200
+FOLDER_CHARS_MAX = 255
+"""The longest name that common file systems allow."""
 UPLOADS = "upload"
 SITES_FILE = "sites.txt"
 """Names are passed in a file, because thousands of site names do not fit into one argument."""
 _HUB = re.compile(r"hf:[\x21-\x7e]{3,250}")
+_ENGINE = re.compile("|".join(ENGINES))
+_ENGINE_OPTION = re.compile(r"[\x21-\x7e]{1,128}")
+_BASE = re.compile(f"{MODEL.pattern}(?::{MODEL.pattern})?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +74,9 @@ def read_order(body: Mapping[str, Any]) -> DeploymentOrder:
         source = _matching(hub, _HUB, "a model at Hugging Face", "hf:OWNER/NAME")
     else:
         source = UPLOADS if len(model_files) > 1 else f"{UPLOADS}/{model_files[0]}"
-    arguments = [source, f"--name={name}", *_read_table_options(body, files)]
+    arguments = [source, f"--name={name}", *_read_table_options(body, files), *_read_engine_options(body)]
+    if (folder := _read_folder_name(body)) and source == UPLOADS:
+        arguments.append(f"--folder-name={folder}")  # an option of ``push_for_page`` itself
     if version := body.get("version"):
         version = _matching(version, MODEL, "a version", "letters, digits and . _ -")
         arguments.append(f"--version={version}")
@@ -81,6 +94,14 @@ def read_order(body: Mapping[str, Any]) -> DeploymentOrder:
     return DeploymentOrder(name, files, sites, tuple(arguments))
 
 
+def _read_folder_name(body: Mapping[str, Any]) -> str:
+    """Return what the uploaded directory was called. It is only text: the files are always stored in ``UPLOADS``."""
+    name = body.get("folder", "")
+    if not isinstance(name, str) or len(name) > FOLDER_CHARS_MAX or "/" in name:
+        raise UsageError(f"{name!r:.80} cannot be the name of a directory")
+    return "".join(character if character.isprintable() else " " for character in name)
+
+
 def _read_table_options(body: Mapping[str, Any], files: Mapping[str, int]) -> list[str]:
     options = []
     for key in (*TABLE_FILES, *TABLE_TEXTS):
@@ -95,6 +116,18 @@ def _read_table_options(body: Mapping[str, Any], files: Mapping[str, int]) -> li
                 raise UsageError(f"{key}: {text!r:.80} is not among the uploaded files")
             text = f"{UPLOADS}/{text}"
         options.append(f"--{key}={text}")
+    return options
+
+
+def _read_engine_options(body: Mapping[str, Any]) -> list[str]:
+    given = _all_matching(body, "engine_options", _ENGINE_OPTION, "an option of an engine", "NAME or NAME=VALUE")
+    options = [f"--engine-option={text}" for text in given]
+    if engine := body.get("engine"):
+        options.append(f"--engine={_matching(engine, _ENGINE, 'an engine', ', '.join(ENGINES))}")
+    if base := body.get("base"):
+        options.append(f"--base={_matching(base, _BASE, 'a base model', 'NAME or NAME:VERSION')}")
+    if body.get("ignore_base_name") is True:
+        options.append("--ignore-base-name")
     return options
 
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from agent.logic.catalog.deployment_site_matching import SiteResources
 from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.site.gateway_view import known_models
 from agent.logic.site.site_events_and_effects import (
@@ -11,7 +12,9 @@ from agent.logic.site.site_events_and_effects import (
     CallReceived,
     DrainRequested,
     LoadMeasured,
+    LoadModel,
     MemoryMeasured,
+    ModelFailed,
     ModelOverridden,
     SendReply,
     Throttled,
@@ -21,6 +24,7 @@ from agent.wire.catalog_documents import Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage
 from agent.wire.mesh_calls import Declined
+from agent.wire.model_kinds import FOLDER_KINDS
 from agent.wire.placement_messages import DemandCounted, ModelCounts, NoHostFound, ReplicaClaims
 from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model, remembered
 
@@ -399,3 +403,31 @@ def test_a_site_without_the_machine_declines_a_copy():
     assert not any(known.follows_demand for known in known_models(first.site))
     effects = first.site.step(CallReceived(7, other.site.me, ReplicaClaims(())), world.now)
     assert effects == [SendReply(7, Declined("this site does not scale models with demand"))]
+
+
+class GpuWorld(World):
+    """The GPUs of the sites in ``full`` have no room."""
+
+    full = ()
+
+    def _carry_out(self, node, effect):
+        if isinstance(effect, LoadModel) and node.number in self.full:
+            self._queue.append((node, ModelFailed(effect.key, "it waits", is_temporary=True, lacks_room=True)))
+        else:
+            super()._carry_out(node, effect)
+
+
+@pytest.mark.parametrize(("accelerators", "full", "expected"), [(1, (), {2}), (1, (2,), {1}), (0, (), set())])
+def test_a_model_in_an_engine_needs_room_on_the_gpus_and_not_in_the_host(accelerators, full, expected):
+    world = GpuWorld()
+    world.full = full
+    abilities = SiteResources(accelerators, engines=frozenset({"transformers"}))
+    first, second = (world.add(abilities=abilities) for _ in range(2))
+    world.meet(second, first)
+    world.run(5)
+    world.feed(first, BlobStored(model().manifest))
+    world.submit(first, replace(model(), bytes=40 << 30).as_kind(FOLDER_KINDS["transformers"]), ON_REQUEST)
+    world.run(3)
+    wait_at(world, second)
+    wait_at(world, second)
+    assert serving(world) == expected

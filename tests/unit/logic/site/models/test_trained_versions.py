@@ -56,6 +56,19 @@ def test_a_job_publishes_only_kinds_that_need_no_approval(wanted: str, kind: str
     assert version.kind.name == kind
 
 
+@pytest.mark.parametrize("repeat", [None, Repeat(1, 0.0, 5)])
+def test_each_version_of_a_job_with_publish_base_is_an_adapter_of_that_base(repeat) -> None:
+    world = World()
+    one = world.add()
+    job = replace(a_job("job", one.site.me), publish="m", publish_as="adapter", publish_base="smol:3", repeat=repeat)
+    assert not any(world.submit(one, job))
+    file = Digest(bytes(32))
+    cycle = Cycle(2, 0, 0, (CycleVersion(1, 1, file, 3, 1), CycleVersion(2, 2, file, 3, 2)))
+    machine = SimpleNamespace(job=job, value=SimpleNamespace(exported=file, exported_bytes=3, round=1), cycle=cycle)
+    found = [(v.kind.name, v.base, v.blobs) for v, _ in published([machine], one.site.catalog, lambda _: None)]
+    assert found == [("adapter", "smol:3", (file,))] * (2 if repeat else 1)
+
+
 class Gated(Six):
     """Version 1 is deployed with a rollout, and a job publishes the same model."""
 

@@ -13,6 +13,8 @@ const STATES = {
 };
 const SOURCES = [["files", "Files"], ["folder", "Directory"], ["hub", "Hugging Face"]];
 const PLACES = [["before", "As before"], ["everywhere", "All sites"], ["sites", "Chosen sites"]];
+const ENGINES = [["", "As before, or none"], ["vllm", "vLLM"], ["sglang", "SGLang"], ["transformers", "transformers serve"], ["llama-server", "llama-server"]];
+const IGNORE_BASE_NAME = "Accept an adapter that names another base";
 const MAY_REMOVE = "Stop serving it at the other sites";
 const RESET_OPTIONS = "Drop the options of the deployed version";
 
@@ -29,8 +31,8 @@ export function deployment(place, site, model) {
   };
   const sources = {
     files: field(inputs.files, "Files", "An ONNX file, perhaps with its weights; a ZIP archive with one; a GGUF file; or a file of XGBoost, LightGBM, CatBoost or skops."),
-    folder: field(inputs.folder, "Directory", "A model's directory from Hugging Face or MLflow. The site converts it."),
-    hub: field(inputs.hub, "Name at Hugging Face", `${site.name} downloads it from huggingface.co, and converts it.`),
+    folder: field(inputs.folder, "Directory", "A model's directory from Hugging Face or MLflow. Without an engine or a base, the site converts it."),
+    hub: field(inputs.hub, "Name at Hugging Face", `${site.name} downloads it from huggingface.co. Without an engine or a base, it converts it.`),
   };
   const name = text("deploy-name", { required: true, value: model });
   const version = text("deploy-version", { placeholder: "the next number" });
@@ -51,6 +53,23 @@ export function deployment(place, site, model) {
       field(tableTexts.columns, "Columns", "Likewise, if neither the model nor the rows have names."),
       field(tableTexts.target, "Target", "What a regressor's value is called in the response."),
       field(tableTexts.missing, "Missing", "The number that XGBoost was told to take for a missing value."),
+    ),
+  );
+  const engine = element("select", { id: "deploy-engine" }, ENGINES.map(([value, title]) => element("option", { value }, title)));
+  const engineOptions = text("deploy-engine-options", { placeholder: "max-model-len=8192" });
+  const base = text("deploy-base", { placeholder: "NAME or NAME:VERSION" });
+  const ignoreBaseName = element("input", { type: "checkbox", id: "deploy-ignore-base-name" });
+  const languageOptions = element(
+    "details",
+    {},
+    element("summary", {}, "For an engine, or a LoRA adapter"),
+    element(
+      "div",
+      { class: "stack" },
+      field(engine, "Engine", "It gets the model as it is. The sites' settings must name it."),
+      field(engineOptions, "Engine options", "With blanks between them."),
+      field(base, "Base", "For a PEFT adapter: the deployed model that it changes."),
+      element("label", {}, ignoreBaseName, ` ${IGNORE_BASE_NAME}`),
     ),
   );
   const resetOptions = element("input", { type: "checkbox", id: "deploy-reset" });
@@ -97,11 +116,16 @@ export function deployment(place, site, model) {
         version: version.value.trim(),
         hub: source === "hub" && hub ? hub.replace(/^(hf:)?/, "hf:") : "",
         files: Object.fromEntries([...files].map(([path, one]) => [path, one.size])),
+        folder: source === "folder" ? inputs.folder.files[0]?.webkitRelativePath.split("/")[0] : "",
         sites: where === "sites" ? [...picker.chosen] : [],
         everywhere: where === "everywhere",
         residency: residency.value.split(/[\s,]+/).filter(Boolean),
         may_remove: where === "sites" && mayRemove.checked,
         reset_options: resetOptions.checked,
+        engine: engine.value,
+        engine_options: engineOptions.value.split(/[\s,]+/).filter(Boolean),
+        base: base.value.trim(),
+        ignore_base_name: ignoreBaseName.checked,
         ...options,
       };
       mine = id = (await site.post("/data/deploy", order)).id;
@@ -123,6 +147,7 @@ export function deployment(place, site, model) {
     choice("Source", SOURCES, source, (one) => ((source = one), arrange())),
     Object.values(sources),
     tableOptions,
+    languageOptions,
     element("div", { class: "pair" }, field(name, "Name"), field(version, "Version")),
     field(residency, "Residency", "Jurisdictions where it may be stored and run, such as DE, FR."),
     element("label", {}, resetOptions, ` ${RESET_OPTIONS}`),
@@ -144,6 +169,9 @@ export function deployment(place, site, model) {
 
 function remedyInForm(mend) {
   if (mend.startsWith("add --yes")) return `Choose those sites too, or tick “${MAY_REMOVE}”`;
+  if (mend.includes("--ignore-base-name")) return mend.replace("add --ignore-base-name", `tick “${IGNORE_BASE_NAME}”`);
+  if (mend.includes("--base NAME")) return mend.replace("add --base", "fill in --base").replace("--base NAME", "the field “Base”").replace("--engine", "“Engine”");
+  if (mend.includes("add --reset-options")) return mend.replace("add --reset-options", `tick “${RESET_OPTIONS}”`);
   if (mend.includes("--reset-options")) return `Give that again, here or on the command line, or tick “${RESET_OPTIONS}”`;
   return mend;
 }

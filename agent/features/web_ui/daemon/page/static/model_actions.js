@@ -81,10 +81,11 @@ function placementFacts(placement) {
 const withDetail = (shown, detail) => element("div", {}, shown, element("span", { class: "why" }, detail));
 
 /** @param {Api.ShownVersion} version */
-function versionState(version) {
+export function versionState(version) {
   const ready = version.states.ready ?? 0;
   if (version.is_retired) return badge("off", "removed");
-  if (!version.deployed && !ready) return badge("off", "not served");
+  // A new version is not the default until some site has it ready.
+  if (!version.deployed && !ready) return badge("off", ["loading", "fetching"].find((state) => version.states[state]) ?? "not served");
   const kind = ready ? "good" : version.follows_demand ? "off" : "warning";
   return withDetail(badge(kind, version.deployed ? "default" : "served"), `ready at ${plural(ready, "site")}`);
 }

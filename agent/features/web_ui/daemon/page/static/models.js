@@ -19,7 +19,7 @@ const DEPLOY = "-deploy"; // no model can have this name; -deploy:NAME fills in 
 const ROWS = 60;
 const LINES = 8;
 const COUNTED = "Requests/s: the last minute. The rest: the last five minutes. Only requests that have reached the model count, up to 20 s later than in the overview.";
-const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline", transformers: "transformers", library: "library for tables" };
+const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline", transformers: "transformers", library: "library for tables", vllm: "vLLM", sglang: "SGLang", "transformers-serve": "transformers serve", adapter: "LoRA adapter" };
 const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", failing: "bad", refused: "bad" };
 
 /** @param {Site} site */
@@ -317,7 +317,8 @@ function showModel(place, site, name) {
     if (!answer) return;
     const shown = answer.versions.find((one) => one.deployed) ?? answer.versions.at(-1);
     const label = shown.residency.length ? `only in ${shown.residency.join(", ")}` : "anywhere";
-    setText(facts, `Version ${shown.version}, ${bytes(shown.bytes)}, may run ${label}${shown.source ? `, from ${shown.source}` : ""}`);
+    const engine = shown.engine ? `, in ${[shown.engine, ...(shown.engine_options ?? [])].join(" ")}` : "";
+    setText(facts, `Version ${shown.version}${shown.base ? `, an adapter of ${shown.base}` : engine}, ${bytes(shown.bytes)}, may run ${label}${shown.source ? `, from ${shown.source}` : ""}`);
     const rows = answer.versions.flatMap((version) => version.sites.map((one) => row(version, one)));
     places.update(rows);
     setText(missing, unansweredText(answer));

@@ -22,6 +22,19 @@ def test_an_order_becomes_options_that_the_command_takes(tmp_path, monkeypatch) 
     assert hub.arguments == ("hf:a/b@main", "--name=m", "--everywhere")
 
 
+def test_an_order_names_an_engine_or_a_base():
+    given = {"engine": "vllm", "engine_options": ["--dtype=half"], "base": "qwen:2", "ignore_base_name": True}
+    args = parser.parse(["model", "push", *read_order(ORDER | given).arguments])
+    assert (args.engine, args.engine_option, args.base, args.ignore_base_name) == (*given.values(),)
+
+
+@pytest.mark.parametrize(("given", "kept"), [("Smol-135M", "Smol-135M"), ("..", ".."), ("a\0b\n", "a b ")])
+def test_the_name_of_a_directory_is_passed_on_as_text(given, kept):
+    order = read_order({"name": "m", "files": {"a": 1, "b": 1}, "folder": given})
+    assert order.arguments == ("upload", "--name=m", f"--folder-name={kept}")
+    assert read_order(ORDER | {"folder": given}) == read_order(ORDER), "a single file has its own name"
+
+
 def test_rows_are_uploaded_beside_a_model_of_tables():
     given = {"files": {"m.json": 3, ".rows/x.csv": 2}, "rows": ".rows/x.csv", "missing": "-1", "reset_options": True}
     args = parser.parse(["model", "push", *read_order(ORDER | given).arguments])
@@ -45,6 +58,10 @@ def test_rows_are_uploaded_beside_a_model_of_tables():
         {"files": ["m.onnx"]},
         {"name": "--no-check"},
         {"name": None},
+        {"folder": "../identity"},
+        {"folder": ["a"]},
+        {"engine": "/bin/sh"},
+        {"base": "--yes"},
         {"version": "1 2"},
         {"sites": ["@file"]},
         {"sites": "a"},

@@ -1,0 +1,1 @@
+"""llama.cpp's server as an engine, for GGUF files."""

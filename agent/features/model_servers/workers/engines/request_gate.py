@@ -1,0 +1,96 @@
+"""Holds requests back while their engine starts, and finds a moment at which none runs."""
+
+import threading
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from agent.foundation.errors import Unreachable
+from agent.workers.runtime.exceptions import Terminated
+from agent.workers.runtime.request_state import SILENCE_S, Work
+
+LOOK_S: Final = 0.05
+"""A request that is held back notices its deadline this late."""
+
+
+class RequestGate:
+    """The way to one engine; any thread may call it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Condition()
+        self._running = 0
+        self._is_open = False
+        self._drain_until = 0.0
+        self._released: dict[bytes, str] = {}
+        """Why the requests for these models do not wait."""
+        self.starts = 0
+        """How often it has opened."""
+
+    def enter(
+        self, work: Work, keep_alive: Callable[[], None], is_ready: Callable[[], bool] = lambda: True, after: int = 0
+    ) -> int:
+        """Wait until the engine takes requests, and return ``starts``. ``leave`` must follow.
+
+        ``keep_alive`` tells the gateway that the request still waits. ``is_ready``: a further condition.
+        ``after``: the ``starts`` of an engine that has lost the request.
+
+        Raises:
+            Terminated: the request is over.
+            Unreachable: it is to go to another site.
+        """
+        keepalive_at = time.monotonic() + SILENCE_S
+        while True:
+            with self._lock:
+                if self._is_open and self.starts > after and time.monotonic() >= self._drain_until and is_ready():
+                    self._running += 1
+                    return self.starts
+                if why := self._released.get(work.ring.key):
+                    raise Unreachable(why, mend="ask again")
+                self._lock.wait(LOOK_S)
+            if work.is_over:
+                raise Terminated("the request is over")
+            if time.monotonic() >= keepalive_at:
+                keep_alive()
+                keepalive_at = time.monotonic() + SILENCE_S
+
+    def is_open_for(self, start: int) -> bool:
+        """Whether the engine that has started as this one in turn still takes requests."""
+        return self._is_open and self.starts == start
+
+    def leave(self) -> None:
+        """Note that the engine no longer has a request."""
+        with self._lock:
+            self._running -= 1
+            self._lock.notify_all()
+
+    def open(self) -> None:
+        """Let requests pass to an engine that has just started."""
+        with self._lock:
+            self._is_open = True
+            self._drain_until = 0.0
+            self._released.clear()
+            self.starts += 1
+            self._lock.notify_all()
+
+    def close(self) -> None:
+        """Hold all further requests back."""
+        with self._lock:
+            self._is_open = False
+
+    def close_when_idle(self, wait_s: float, *, drain_s: float = 0.0) -> bool:
+        """Close as soon as no request runs; False if that is not within ``wait_s``.
+
+        ``drain_s``: hold new requests back for so long, because a busy engine may never be idle.
+        """
+        with self._lock:
+            self._drain_until = max(self._drain_until, time.monotonic() + drain_s)
+            if self._lock.wait_for(lambda: not self._running, wait_s):
+                self._is_open = False
+            return not self._is_open
+
+    def release(self, keys: Iterable[bytes], why: str) -> None:
+        """Until the engine has started, fail the requests for these models, so that other sites get them."""
+        with self._lock:
+            if not self._is_open:
+                self._released.update(dict.fromkeys(keys, why))
+                self._lock.notify_all()

@@ -1,0 +1,172 @@
+"""SGLang. It has not run here: its flags, routes, metrics, output and errors are those in the source of 1.0.1."""
+
+import math
+import re
+import secrets
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from types import MappingProxyType
+from typing import Final
+
+import orjson
+
+from agent.drivers.hardware.gpu_memory import GpuMemory, read_gpu_memory
+from agent.features.language.logic.server_errors import ServerError
+from agent.features.model_servers.drivers.model_archive import ADAPTER_CONFIG
+from agent.features.model_servers.drivers.model_server_client import ModelServer, Software
+from agent.features.model_servers.logic.engine_options import list_flags
+from agent.features.model_servers.logic.lora_checks import MERGE
+from agent.features.model_servers.workers.engines.engine import Adapter
+from agent.features.model_servers.workers.engines.gpu_engine import (
+    NO_CODE,
+    ONE_COPY,
+    ONLY_THE_SITE,
+    SETTING_OF_SITE,
+    UNCHECKED,
+    GpuEngine,
+)
+from agent.foundation.errors import Malformed, Unreachable, UsageError
+from agent.logic.serving.engine_memory import ALONE_SHARE, CONTEXT_BYTES, OVERHEAD_BYTES, plan_adapter_slots
+from agent.logic.serving.error_responses import SERVER_ERROR
+from agent.logic.serving.language_tasks import GENERATE
+from agent.wire.worker_settings import EngineSettings
+
+SHARING_CHUNK_TOKENS: Final = 2048
+"""On a GPU that it shares, it reads prompts in steps as short as on the smallest GPUs, to keep activations small."""
+IGNORED_BY_SGLANG: Final = ("use_rslora", "rank_pattern", "alpha_pattern")
+"""It scales every module by ``lora_alpha / r``, whatever these say."""
+
+
+class Sglang(GpuEngine):
+    """``sglang serve``."""
+
+    software = Software.SGLANG
+    port = 30000
+    kills_itself = True
+    metrics = ("sglang:num_running_reqs", "sglang:num_queue_reqs", "sglang:token_usage")
+    reserved_flags = MappingProxyType(
+        {
+            ONLY_THE_SITE: (
+                *("--host", "--port", "--api-key", "--admin-api-key"),
+                *("--ssl-keyfile", "--ssl-certfile", "--grpc-mode", "--grpc-port"),
+            ),
+            ONE_COPY: (
+                *("--tp-size", "--pp-size", "--dp-size", "--nnodes", "--base-gpu-id", "--gpu-id-step"),
+                *("--tensor-parallel-size", "--pipeline-parallel-size", "--data-parallel-size"),
+                *("--attn-dp-size", "--attention-data-parallel-size", "--enable-dp-attention"),
+            ),
+            SETTING_OF_SITE: (
+                *("--model-path", "--served-model-name", "--is-embedding", "--mem-fraction-static"),
+                *("--max-lora-rank", "--max-host-loras", "--max-loaded-loras"),
+            ),
+            NO_CODE: ("--trust-remote-code",),
+            UNCHECKED: ("--config",),
+        }
+    )
+    key_variable = "SGLANG_ADMIN_API_KEY"
+    stages = MappingProxyType(
+        {
+            "Load weight begin": "loading the weights",
+            "Loading safetensors checkpoint shards": "loading the weights",
+            "Multi-thread loading shards": "loading the weights",
+            "Load weight end": "preparing the cache",
+            "CUDA graph begin": "capturing CUDA graphs",
+            "Capturing batches": "capturing CUDA graphs",
+        }
+    )
+    lora_failure = re.compile(r'File "[^"]*/sglang/srt/(?:lora/|arg_groups/lora_hook)')
+
+    def __init__(self, settings: EngineSettings, name: str, descriptors: Sequence[int], files: Path) -> None:
+        """As ``GpuEngine``."""
+        super().__init__(settings, name, descriptors, files)
+        # Without a key, its routes for adapters are closed.
+        self._key_file = files / "admin-key"
+        self._key_file.touch(0o600)
+        self._key_file.write_text(secrets.token_hex())
+
+    def list_arguments(self, socket: Path) -> list[str]:  # noqa: ARG002 - it has a port
+        """As ``FolderEngine.list_arguments``. It shortens the context by itself if the cache is too small."""
+        settings = self.settings
+        arguments = [
+            *("serve", "--model-path", str(self.model_folder), "--served-model-name", self.name),
+            *("--load-format", "safetensors"),
+            *("--tp-size", str(max(1, len(settings.gpus)))),
+            *("--max-running-requests", str(settings.requests)),
+            *("--enable-metrics", "--enable-cache-report", "--log-level-http", "warning"),
+        ]
+        if 0 < settings.gpu_share < ALONE_SHARE:  # alone, it knows best what its activations need
+            fraction = find_static_fraction(settings.gpu_share, read_gpu_memory(settings.gpus))
+            arguments += ["--mem-fraction-static", f"{fraction:g}", "--chunked-prefill-size", str(SHARING_CHUNK_TOKENS)]
+        if self.task != GENERATE:  # its route for embeddings ignores cache_salt
+            arguments += ["--is-embedding", "--disable-radix-cache"]
+        if self.has_lora:
+            slots = plan_adapter_slots(settings)
+            arguments += [
+                *("--enable-lora", "--max-lora-rank", str(slots.rank), "--lora-target-modules", "all"),
+                *("--max-device-loras", str(slots.number)),
+            ]
+        address = "--host", "127.0.0.1", "--port", str(self.port)
+        return [*arguments, *list_flags(self.options), *settings.options, *address]
+
+    def list_variables(self) -> dict[str, str]:
+        """As ``FolderEngine.list_variables``."""
+        return {
+            self.key_variable: self._key_file.read_text(),
+            "SGLANG_RUST_SERVER": "0",  # its other HTTP server has routes and errors of its own
+            # Otherwise /health takes a second, and fails while a long step runs. The worker watches the tokens itself.
+            "SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION": "0",
+        }
+
+    def name_adapter(self, adapter: Adapter) -> str:
+        """As ``GpuEngine.name_adapter``."""
+        return f"{self.name}:{adapter.name}"
+
+    def check_adapter(self, adapter: Adapter) -> None:
+        """As ``Engine.check_adapter``."""
+        super().check_adapter(adapter)
+        config = None
+        with suppress(OSError, orjson.JSONDecodeError):
+            config = orjson.loads((adapter.folder / ADAPTER_CONFIG).read_bytes())
+        if not isinstance(config, dict):
+            raise Malformed(f"its {ADAPTER_CONFIG} is no JSON object")
+        for key in filter(config.get, IGNORED_BY_SGLANG):
+            raise UsageError(
+                "SGLang would apply the adapter with a wrong weight",
+                why=f"it ignores {key}",
+                mend=f"push the base with --engine vllm, or {MERGE}",
+            )
+
+    def load_adapter(self, server: ModelServer, adapter: Adapter) -> None:
+        """As ``Engine.load_adapter``."""
+        self.check_adapter(adapter)
+        content = {"lora_name": adapter.name, "lora_path": str(adapter.folder)}
+        error = self._administer(server, "/load_lora_adapter", content)
+        if error is not None and "has an incomplete unload" in error.message:  # after a load that has failed
+            self.unload_adapter(server, adapter)
+            error = self._administer(server, "/load_lora_adapter", content)
+        if error is not None and "it is already loaded" not in error.message:
+            raise UsageError("SGLang does not load the adapter", why=error.message)
+
+    def unload_adapter(self, server: ModelServer, adapter: Adapter) -> None:
+        """As ``Engine.unload_adapter``."""
+        error = self._administer(server, "/unload_lora_adapter", {"lora_name": adapter.name})
+        if error is not None and "does not exist" not in error.message:
+            raise UsageError("SGLang does not unload the adapter", why=error.message)
+
+    def _administer(self, server: ModelServer, path: str, content: dict[str, str]) -> ServerError | None:
+        error = self.post(server._replace(key_file=self._key_file), path, content)
+        if error is not None and error.status >= SERVER_ERROR:
+            raise Unreachable("SGLang has failed", why=error.message)
+        return error
+
+
+def find_static_fraction(share: float, memories: Sequence[GpuMemory]) -> float:
+    """Return the ``--mem-fraction-static`` with which SGLang takes a share of each GPU's total memory.
+
+    That flag leaves out the activations, and counts from the memory that is free when SGLang has started CUDA.
+    """
+    fractions = [(share * total - OVERHEAD_BYTES) / max(1, free - CONTEXT_BYTES) for free, total in memories]
+    # A GPU that does not tell is taken to be empty. If it is not, SGLang takes less than its share.
+    fraction = min(fractions, default=share * ALONE_SHARE)
+    return min(ALONE_SHARE, max(0.001, math.floor(1000 * fraction) / 1000))

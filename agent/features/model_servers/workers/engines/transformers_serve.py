@@ -1,0 +1,97 @@
+"""``transformers serve`` as an engine. It has no Unix socket, no metrics and no adapters.
+
+Source: transformers 5.27.1, ``cli/serve.py`` and ``cli/serving``.
+"""
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from agent.features.model_servers.drivers.model_server_client import Software
+from agent.features.model_servers.logic.engine_options import list_flags
+from agent.features.model_servers.workers.engines.engine import Adapter
+from agent.features.model_servers.workers.engines.folder_engine import FolderEngine
+from agent.foundation.errors import UsageError
+from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK, check_task
+from agent.wire.worker_settings import EngineSettings
+
+_PROGRESS: Final = re.compile(r"Loading weights: +(\d+)%")
+_OWN_REQUEST: Final = re.compile(r'INFO: +127\.0\.0\.1:\d+ - "')
+_IGNORED: Final = {
+    "audio": None,
+    "best_of": 1,
+    "echo": False,
+    "function_call": None,
+    "functions": None,
+    "logprobs": False,
+    "n": 1,
+    "presence_penalty": 0,
+    "reasoning_effort": None,
+    "response_format": {"type": "text"},
+    "tool_choice": "auto",
+    "top_logprobs": 0,
+    "web_search_options": None,
+}
+"""The fields that it would ignore, each with the value that asks for nothing."""
+_TEMPLATE_SWITCHES: Final = ("enable_thinking", "thinking")
+"""It passes ``chat_template_kwargs`` on as arguments, among which is ``chat_template``."""
+_CONTINUOUS: Final = "continuous-batching"
+
+
+class TransformersServe(FolderEngine):
+    """Generates text with any architecture that the installed transformers knows."""
+
+    software = Software.TRANSFORMERS
+    port = 8000
+
+    def __init__(self, settings: EngineSettings, name: str, descriptors: Sequence[int], files: Path) -> None:
+        """As ``FolderEngine``."""
+        super().__init__(settings, name, descriptors, files)
+        self.name = str(self.model_folder)  # it has no option for another name
+        if self.task != GENERATE:
+            raise UsageError("transformers serve only generates text", mend="push the model without --engine")
+
+    def list_arguments(self, socket: Path) -> list[str]:  # noqa: ARG002 - it has a port
+        """As ``FolderEngine.list_arguments``."""
+        device = "cuda:0" if self.settings.gpus else "cpu"
+        address = "--host", "127.0.0.1", "--port", str(self.port)
+        return ["serve", self.name, "--device", device, *list_flags(self.options), *self.settings.options, *address]
+
+    def list_variables(self) -> dict[str, str]:
+        """As ``FolderEngine.list_variables``."""
+        return {"OMP_NUM_THREADS": str(self.settings.threads), "HF_HUB_DISABLE_UPDATE_CHECK": "1"}
+
+    def count_requests(self) -> int:
+        """Without continuous batching, it runs one request after the other."""
+        is_continuous = _CONTINUOUS in self.options or f"--{_CONTINUOUS}" in self.settings.options
+        return self.settings.requests if is_continuous else 1
+
+    def read_output(self, line: str) -> bool:
+        """Leave out its line for each request, most of which are checks of its health."""
+        return not _OWN_REQUEST.match(line)
+
+    def read_progress(self, line: str) -> str:
+        """As ``Engine.read_progress``."""
+        found = _PROGRESS.search(line)
+        return f"loading the weights ({int(found[1]) // 10 * 10} %)" if found else ""
+
+    def prepare(self, request: dict[str, Any], adapter: Adapter | None) -> None:  # noqa: ARG002 - it takes none
+        """As ``Engine.prepare``."""
+        task = request.get("task")
+        check_task({"task": task if task in (EMBED, RERANK) else GENERATE}, self.task)
+        for name, neutral in _IGNORED.items():
+            if request.pop(name, None) not in (None, neutral):
+                raise UsageError(
+                    f"{name} is not supported for this model",
+                    why="transformers serve would ignore it",
+                    mend="leave it out, or serve the model with another engine",
+                )
+        if "generation_config" in request:
+            raise UsageError("generation_config is not supported", why="it could make the engine load other files")
+        given = request.get("chat_template_kwargs") or {}
+        if not isinstance(given, dict) or given.keys() - _TEMPLATE_SWITCHES:
+            raise UsageError(f"chat_template_kwargs can have only {' and '.join(_TEMPLATE_SWITCHES)} for this model")
+        request.pop("cache_salt", None)  # it would refuse that, and keeps no prompt without continuous batching
+        if (limit := request.pop("max_completion_tokens", None)) is not None:
+            request["max_tokens"] = limit

@@ -1,0 +1,113 @@
+"""vLLM. It has not run here: its flags, routes, metrics, output and errors are those in the source of 0.36.0."""
+
+import re
+from http import HTTPStatus
+from pathlib import Path
+from types import MappingProxyType
+from typing import Final, NoReturn
+
+from agent.features.language.logic.server_errors import ServerError
+from agent.features.model_servers.drivers.model_server_client import ModelServer, Software
+from agent.features.model_servers.logic.engine_options import list_flags
+from agent.features.model_servers.workers.engines.engine import Adapter
+from agent.features.model_servers.workers.engines.gpu_engine import (
+    NO_CODE,
+    ONE_COPY,
+    ONLY_THE_SITE,
+    SETTING_OF_SITE,
+    UNCHECKED,
+    GpuEngine,
+)
+from agent.foundation.errors import Unreachable, UsageError
+from agent.logic.serving.engine_memory import plan_adapter_slots
+from agent.logic.serving.language_tasks import GENERATE
+
+ENGINE_IS_DEAD: Final = "EngineCore encountered an issue"
+
+
+class Vllm(GpuEngine):
+    """``vllm serve``."""
+
+    software = Software.VLLM
+    metrics = ("vllm:num_requests_running", "vllm:num_requests_waiting", "vllm:kv_cache_usage_perc")
+    reserved_flags = MappingProxyType(
+        {
+            ONLY_THE_SITE: ("--uds", "--host", "--port", "--api-key", "--ssl-keyfile", "--ssl-certfile", "--grpc-port"),
+            ONE_COPY: (
+                *("--tensor-parallel-size", "--pipeline-parallel-size", "--data-parallel-size", "-tp", "-pp", "-dp"),
+                *("--data-parallel-size-local", "-dpl", "--prefill-context-parallel-size", "-pcp"),
+                *("--nnodes", "--device-ids"),
+            ),
+            SETTING_OF_SITE: (
+                *("--model", "--served-model-name", "--runner", "--headless", "--api-server-count", "-asc"),
+                *("--gpu-memory-utilization", "--device-memory-utilization", "--kv-cache-memory-bytes"),
+                *("--no-enable-lora", "--disable-lora", "--max-lora-rank", "--max-cpu-loras", "--disable-log-stats"),
+            ),
+            NO_CODE: ("--trust-remote-code",),
+            UNCHECKED: ("--config",),
+        }
+    )
+    key_variable = "VLLM_API_KEY"
+    stages = MappingProxyType(
+        {
+            "Loading model from scratch": "loading the weights",
+            "Loading safetensors checkpoint shards": "loading the weights",
+            "Model loading took": "compiling kernels",
+            "Capturing CUDA graphs": "capturing CUDA graphs",
+        }
+    )
+    lora_failure = re.compile("does not support LoRA")
+
+    def list_arguments(self, socket: Path) -> list[str]:
+        """As ``FolderEngine.list_arguments``. Of two equal flags, the later one counts."""
+        settings = self.settings
+        arguments = [
+            *("serve", str(self.model_folder), "--served-model-name", self.name),
+            *("--runner", "generate" if self.task == GENERATE else "pooling"),
+            *("--load-format", "safetensors"),
+            *("--tensor-parallel-size", str(max(1, len(settings.gpus)))),
+            *("--max-model-len", "auto"),  # the longest context that fits
+            *("--max-num-seqs", str(settings.requests)),
+            *("--enable-prompt-tokens-details", "--disable-uvicorn-access-log", "--no-enable-log-requests"),
+        ]
+        if settings.gpu_share:
+            arguments += ["--gpu-memory-utilization", f"{settings.gpu_share:g}"]
+        if "tool-call-parser" in self.options:  # without it, the parser is not used
+            arguments.append("--enable-auto-tool-choice")
+        if self.has_lora:
+            slots = plan_adapter_slots(settings)
+            arguments += [
+                *("--enable-lora", "--max-lora-rank", str(slots.rank)),
+                *("--max-loras", str(slots.number)),
+                *("--max-cpu-loras", str(settings.adapters)),
+            ]
+        return [*arguments, *list_flags(self.options), *settings.options, "--uds", str(socket)]
+
+    def list_variables(self) -> dict[str, str]:
+        """As ``FolderEngine.list_variables``."""
+        return {
+            "VLLM_NO_USAGE_STATS": "1",
+            "VLLM_LOGGING_COLOR": "0",
+            "VLLM_USE_RUST_FRONTEND": "0",  # its other HTTP server has routes and errors of its own
+            "VLLM_ALLOW_RUNTIME_LORA_UPDATING": str(int(self.has_lora)),
+        }
+
+    def load_adapter(self, server: ModelServer, adapter: Adapter) -> None:
+        """As ``Engine.load_adapter``."""
+        self.check_adapter(adapter)
+        content = {"lora_name": adapter.name, "lora_path": str(adapter.folder)}
+        error = self.post(server, "/v1/load_lora_adapter", content)
+        if error is not None and "has already been loaded" not in error.message:
+            _raise("vLLM does not load the adapter", error)
+
+    def unload_adapter(self, server: ModelServer, adapter: Adapter) -> None:
+        """As ``Engine.unload_adapter``. vLLM frees its memory when another one needs that."""
+        error = self.post(server, "/v1/unload_lora_adapter", {"lora_name": adapter.name})
+        if error is not None and error.status != HTTPStatus.NOT_FOUND:
+            _raise("vLLM does not unload the adapter", error)
+
+
+def _raise(what: str, error: ServerError) -> NoReturn:
+    """Only the text tells who is to blame: an adapter that does not fit gets status 500 too."""
+    kind = Unreachable if ENGINE_IS_DEAD in error.message else UsageError
+    raise kind(what, why=error.message)

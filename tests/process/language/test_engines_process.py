@@ -1,0 +1,158 @@
+"""Real sites with the real ``transformers serve``, and with adapters on the real llama-server."""
+
+import json
+import re
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import httpx
+import psutil
+import pytest
+import torch
+from daemon_cluster import that_met, wait_for
+from peft import PeftModel
+from transformers import AutoModelForCausalLM
+
+from tests.llama_cpp_programs import program
+from tests.unit.features.model_servers.peft_folders import load_gguf, save_adapter, save_folder
+from tests.unit.workers.tiny_gguf_models import TOKENS, generator
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
+PROMPT, COUNT = "Onceuponatime", 12
+TRANSFORMERS = Path(sys.executable).with_name("transformers")
+
+
+@pytest.fixture(scope="module")
+def sites():
+    """Paris has no engine."""
+
+    def settings(site):
+        found = program() if site.name != "paris" else ""
+        engine = f'[engines.transformers]\nprogram = "{TRANSFORMERS}"' if site.name == "berlin" else ""
+        site.configure(f'[serving]\nthreads = 1\n[serving.llama_server]\nprogram = "{found}"\n{engine}')
+
+    with that_met({"berlin": "DE", "munich": "DE", "paris": "FR"}, settings) as every:
+        yield every
+
+
+def post(site, model, **more):
+    request = {"model": model, "prompt": PROMPT, "temperature": 0, "max_tokens": COUNT, **more}
+    return httpx.post(f"http://{site.http}/v1/completions", json=request, timeout=300, trust_env=False)
+
+
+def complete(site, model, **more):
+    response = post(site, model, **more)
+    assert response.status_code == 200, response.text
+    events = re.findall(r"(?m)^data: (\{.*)", response.text) if more.get("stream") else [response.text]
+    answers = [*map(json.loads, events)]
+    if "error" in answers[-1]:
+        assert any(choice["text"] for answer in answers[:-1] for choice in answer["choices"]), "it had not begun"
+        return None
+    assert {answer["model"] for answer in answers} == {model}
+    return "".join(choice["text"] for answer in answers for choice in answer["choices"])
+
+
+def continue_with(model):
+    prompt = torch.tensor([[TOKENS.index(letter) for letter in PROMPT]])
+    written = model.generate(input_ids=prompt, max_new_tokens=COUNT, do_sample=False)[0, len(PROMPT) :]
+    return [TOKENS[token] for token in written]
+
+
+def wait_until_known(site, model):
+    wait_for(lambda: post(site, model).status_code == 200, 30, of=[site])
+
+
+def find_worker(site, name):
+    return psutil.Process(site.pid_of(name))
+
+
+@contextmanager
+def asked_all_the_time(sites, expected):
+    """Ask each site for each model until the block ends, and check every answer. Yields a wait for further answers."""
+    answers, is_over = [], threading.Event()
+
+    def keep_asking(site, model):
+        while not is_over.is_set():
+            answers.append(text := complete(site, model, stream=len(answers) % 2 == 0))
+            assert text in (expected[model], None)  # a stream that has begun may break off
+
+    with ThreadPoolExecutor(len(sites) * len(expected)) as threads:
+        asking = [threads.submit(keep_asking, site, model) for site in sites for model in expected]
+
+        def wait_for_more():
+            wanted = len(answers) + 2 * len(asking)
+            wait_for(lambda: len(answers) > wanted or any(future.done() for future in asking), 240, of=sites)
+
+        try:
+            wait_for_more()
+            yield wait_for_more
+        finally:
+            is_over.set()
+    for future in asking:
+        future.result()
+
+
+def test_adapters_share_their_base_answer_as_peft_does_and_outlast_its_server(sites, tmp_path):
+    berlin, munich, paris = sites
+    file = generator(tmp_path / "base.gguf", "llama")
+    berlin.cli("model", "push", str(file), "--name", "base", "--as-is")
+    expected = {"base": "".join(continue_with(load_gguf(file)))}
+    torch.manual_seed(0)
+    for name in ("law", "farm"):
+        save_adapter(tmp_path / name, load_gguf(file))
+        with asked_all_the_time([berlin], expected):  # llama-server starts again for each adapter
+            berlin.cli("model", "push", str(tmp_path / name), "--name", name, "--base", "base")
+        expected[name] = "".join(continue_with(PeftModel.from_pretrained(load_gguf(file), tmp_path / name)))
+        wait_until_known(paris, name)
+    assert len({*expected.values()}) == 3
+    assert {name: complete(paris, name) for name in expected} == expected
+    assert [row["name"] for row in berlin.get("/1/status")["processes"] if ":" in row["name"]] == ["gguf base:1"]
+
+    long = {"prompt": "x" * 200}
+    cached = [post(berlin, name, **long).json()["timings"]["cache_n"] for name in ("law", "farm", "base", "law")]
+    assert [count > 150 for count in cached] == [False, False, False, True]
+
+    with asked_all_the_time([berlin, paris], expected) as wait_for_more:  # no other site has the models
+        find_worker(berlin, "gguf base:1").children()[0].kill()
+        wait_for_more()
+        berlin.cli("model", "push", str(file), "--name", "base", "--as-is", "--sites", "berlin,munich")
+        wait_for(
+            lambda: munich.model("farm", "1")["state"] == munich.model("law", "1")["state"] == "ready", 60, of=sites
+        )
+        wait_for_more()
+        for site in (munich, berlin):
+            find_worker(site, "gguf base:1").children()[0].kill()
+            wait_for_more()
+
+
+def test_transformers_serve_answers_as_transformers_does_and_loses_no_request_when_it_is_killed(sites, tmp_path):
+    berlin, _, paris = sites
+    torch.manual_seed(0)
+    folder = save_folder(tmp_path / "tiny")
+    told = berlin.cli("model", "push", str(folder), "--engine", "transformers", "--everywhere", timeout_s=300)
+    assert "where transformers serve runs it as it is" in told.stdout
+    wait_until_known(paris, "tiny")
+    answer = complete(paris, "tiny")
+    assert answer == "".join(continue_with(AutoModelForCausalLM.from_pretrained(folder)))
+    stop = answer[6:9]
+    for is_stream in (False, True):
+        assert complete(paris, "tiny", stop=[stop], stream=is_stream) == answer.partition(stop)[0]
+    ignored = post(berlin, "tiny", n=2)
+    assert (ignored.status_code, "would ignore it" in ignored.text) == (400, True)
+
+    worker = find_worker(berlin, "transformers-serve tiny:1")
+    with asked_all_the_time([berlin, paris], {"tiny": answer}) as wait_for_more:
+        first = worker.children(recursive=True)
+        (computing,) = (process for process in first if "--multiprocessing-fork" in process.cmdline())
+        computing.kill()
+        wait_for(lambda: not any(process.is_running() for process in first), 120, of=sites)
+        wait_for_more()
+    assert "is started again" in berlin.cli("model", "logs", "tiny").stdout
+
+    second = worker.children(recursive=True)
+    berlin.cli("model", "unload", "tiny")
+    wait_for(lambda: not any(process.is_running() for process in (worker, *second)), 60, of=sites)
+    assert not [*(berlin.state_dir / "engines/unpacked").glob(f"*-{worker.pid}-*")]

@@ -1,0 +1,159 @@
+"""A real site with pretended GPUs, and a stand-in for vLLM and SGLang. Neither of these engines runs here."""
+
+import json
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import httpx
+import psutil
+import pytest
+from daemon_cluster import ATOLL, found, running, scratch, wait_for
+
+from agent.workers.runtime.request_state import SILENCE_S
+from tests.stand_in_cuda import build_cuda
+from tests.stand_in_engine import CORE, STUCK_RANK, install_stand_in
+from tests.unit.features.model_servers.peft_folders import save_adapter, save_folder
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+SECRET = "the secret recipe"
+RUNNING = 2
+SECTION = """
+[engines.{engine}]
+program = "{program}"
+gpus = {gpus}
+requests = 16
+adapters = 2
+adapter_rank_max = 12
+variables = ["STAND_IN_TOKEN_S=0.02", "STAND_IN_RUNNING={running}"]
+"""
+GPUS = {"vllm": ["GPU-0", "GPU-1"], "sglang": ["GPU-2"]}
+
+
+@pytest.fixture(scope="module")
+def site():
+    with scratch() as folder:
+        sections = [
+            SECTION.format(
+                engine=engine, program=install_stand_in(folder / "engines", engine), gpus=gpus, running=RUNNING
+            )
+            for engine, gpus in GPUS.items()
+        ]
+        site = found(folder, "rack", extra='[hardware]\nprofile = "generic-nvidia"\n' + "".join(sections))
+        variables = f"LD_LIBRARY_PATH={build_cuda(folder, mib=24_000)}", "CUDA_VISIBLE_DEVICES=GPU-0,GPU-1,GPU-2"
+        site.program = ("env", *variables, *ATOLL)
+        with running(site):
+            site.start().wait_ready(200)
+            yield site
+
+
+@pytest.fixture(scope="module", params=GPUS)
+def engine(request, site, tmp_path_factory):
+    """The name of an engine, and of a model that it serves."""
+    name = request.param
+    option = "tensor-parallel-size=2" if name == "vllm" else "context-length=512"
+    folder = save_folder(tmp_path_factory.mktemp(name))
+    site.cli("model", "push", str(folder), "--name", name, "--engine", name, "--engine-option", option)
+    return name
+
+
+def post(site, model, **more):
+    request = {"model": model, "messages": [{"role": "user", "content": SECRET}], **more}
+    return httpx.post(f"http://{site.http}/v1/chat/completions", json=request, timeout=120, trust_env=False)
+
+
+def ask(site, model, **more):
+    """Return what the stand-in says of the request."""
+    response = post(site, model, **more)
+    assert response.status_code == 200, response.text
+    assert response.json()["model"] == model
+    words = response.json()["choices"][0]["message"]["content"].split()
+    return dict(word.split("=") for word in words if "=" in word)
+
+
+def find_cores(site, engine):
+    children = psutil.Process(site.process.pid).children(recursive=True)
+    return [child for child in children if child.name() == CORE and f"/bin/{engine}" in " ".join(child.cmdline())]
+
+
+def test_it_answers_on_its_gpus_and_logs_no_prompt(site, engine):
+    assert ask(site, engine)["gpus"] == ",".join(GPUS[engine])
+    *events, end = post(site, engine, stream=True, max_tokens=8).text.strip().split("\n\n")
+    chunks = [json.loads(event.removeprefix("data: ")) for event in events]
+    assert {chunk["model"] for chunk in chunks} == {engine}
+    assert "".join(chunk["choices"][0]["delta"]["content"] for chunk in chunks).endswith(" word word word ")
+    assert end == "data: [DONE]"
+    assert post(site, engine, lora_path="another").status_code == 400
+    log = site.cli("model", "logs", engine).stdout
+    assert "Loading safetensors" in log
+    assert SECRET not in log
+
+
+def test_adapters_are_loaded_on_demand_and_have_caches_of_their_own(site, engine, tmp_path):
+    def push(rank, *, ok=True):
+        folder, name = save_adapter(tmp_path / str(rank), r=rank), f"{engine}-{rank}"
+        return site.cli("model", "push", str(folder), "--name", name, "--base", engine, "--ignore-base-name", ok=ok)
+
+    ranks = (1, 2, 3)
+    for rank in ranks:
+        push(rank)
+    answers = [ask(site, f"{engine}-{rank}") for rank in 2 * ranks]
+    assert [int(answer["adapter"]) for answer in answers] == [*ranks, *ranks]
+    assert {answer["loaded"] for answer in answers} == {"2"}
+    base = ask(site, engine)
+    assert base["adapter"] == "0"
+    assert len({answer["salt"] for answer in (base, *answers)}) == 1 + len(ranks)
+    refused = push(13, ok=False)
+    assert "adapter_rank_max" in refused.stdout + refused.stderr
+
+
+@pytest.mark.parametrize("engine", ["vllm"], indirect=True)
+def test_an_engine_that_is_stuck_on_an_adapter_is_started_again(site, engine, tmp_path):
+    ranks = (5, 6, STUCK_RANK)
+    for rank in ranks:
+        folder = save_adapter(tmp_path / str(rank), r=rank)
+        site.cli("model", "push", str(folder), "--name", f"stuck-{rank}", "--base", engine, "--ignore-base-name")
+    (core,) = find_cores(site, engine)
+    assert [int(ask(site, f"stuck-{rank}")["adapter"]) for rank in ranks[:2]] == [*ranks[:2]]
+    assert find_cores(site, engine) != [core]
+
+
+def test_requests_wait_at_the_site_and_survive_the_end_of_the_core(site, engine):
+    def count_at_engine():
+        (core,) = find_cores(site, engine)
+        return core.parent().num_threads() - 2  # it has one for each request
+
+    with ThreadPoolExecutor(12) as threads:
+        answers = [threads.submit(ask, site, engine, max_tokens=25) for _ in range(48)]
+        wait_for(lambda: count_at_engine() >= 10, 60, of=[site])
+        wait_for(lambda: count_at_engine() <= RUNNING + 2, 60, of=[site])
+        assert sum(not answer.done() for answer in answers) > 12
+        (core,) = find_cores(site, engine)
+        core.kill()
+        assert all(answer.result()["adapter"] == "0" for answer in answers)
+    (successor,) = find_cores(site, engine)
+    assert successor.pid != core.pid
+
+
+def test_no_process_outlives_a_killed_worker_and_requests_wait_for_the_next(site, engine):
+    worker = psutil.Process(site.pid_of(f"{engine} {engine}:1"))
+    children = worker.children(recursive=True)
+    worker.kill()
+    site.wait_for_log(f"{engine} {engine}:1 ended")
+    assert ask(site, engine)["adapter"] == "0"
+    assert not any(child.is_running() and child.status() != psutil.STATUS_ZOMBIE for child in children)
+
+
+@pytest.mark.parametrize("engine", ["sglang"], indirect=True)
+def test_a_stream_is_kept_alive_while_it_waits_for_a_long_restart(site, engine):
+    (core,) = find_cores(site, engine)
+    worker = psutil.Process(site.pid_of(f"{engine} {engine}:1"))
+    (former,) = worker.children()
+    core.kill()
+    (sandbox,) = wait_for(lambda: [child for child in worker.children() if child != former], 60, of=[site])
+    sandbox.suspend()
+    with ThreadPoolExecutor() as threads:
+        stream, whole = threads.submit(post, site, engine, stream=True), threads.submit(ask, site, engine)
+        time.sleep(SILENCE_S + 3)
+        sandbox.resume()
+    assert whole.result()["adapter"] == "0"
+    assert (stream.result().status_code, "adapter=0" in stream.result().text) == (200, True)

@@ -1,0 +1,149 @@
+"""The modules for vLLM and SGLang, with their stand-in in the real sandbox."""
+
+import io
+import json
+import os
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import numpy as np
+import pytest
+from safetensors.numpy import save_file
+
+from agent.drivers.hardware.gpu_memory import GpuMemory
+from agent.features.model_servers.drivers.model_archive import Description, write_archive
+from agent.features.model_servers.logic.engine_capacity import EngineLoad
+from agent.features.model_servers.workers.engines.engine import Adapter
+from agent.features.model_servers.workers.engines.engine_process import EngineProcess
+from agent.features.model_servers.workers.engines.sglang import Sglang, find_static_fraction
+from agent.features.model_servers.workers.engines.vllm import Vllm
+from agent.foundation.errors import ConfigError, UsageError
+from agent.wire.worker_settings import EngineSettings
+from agent.workers.runtime.exceptions import LoadRefused
+from tests.stand_in_engine import install_stand_in
+
+TYPES = {"vllm": Vllm, "sglang": Sglang}
+GIB = 1 << 30
+both = pytest.mark.parametrize("name", TYPES)
+
+
+@pytest.fixture
+def files(tmp_path):
+    (tmp_path / "files").mkdir()
+    return tmp_path / "files"
+
+
+@pytest.fixture
+def make(tmp_path, files):
+    def make_engine(name, task="generate", weights=("model.safetensors",), **changes):
+        program = str(install_stand_in(tmp_path / "installed", name))
+        usual = {"engine": name, "gpus": ("0",), "adapters": 2, "cache_folder": str(tmp_path / "cache")}
+        with tempfile.TemporaryFile() as archive, (tmp_path / "blob").open("wb") as blob:
+            write_archive(archive, Description(weights=weights, task=task), {"config.json": io.BytesIO(b"{}")})
+            archive.flush()
+            descriptors = [archive.fileno(), *(blob.fileno() for _ in weights)]
+            return TYPES[name](EngineSettings(program, **usual | changes), "base", descriptors, files)
+
+    return make_engine
+
+
+@pytest.fixture
+def start():
+    with ExitStack() as stack:
+
+        def start_engine(engine, on_progress=lambda _: None):
+            process = EngineProcess(engine, on_progress=on_progress)
+            stack.callback(process.stop)
+            process.start()
+            return process.server
+
+        yield start_engine
+
+
+def write_adapter(files, rank=8, **config):
+    folder = Path(tempfile.mkdtemp(dir=files))
+    (folder / "adapter_config.json").write_text(json.dumps({"r": rank} | config))
+    save_file({"model.q_proj.lora_B.weight": np.ones((2, 2), np.float32)}, folder / "adapter_model.safetensors")
+    return Adapter(f"adapter{os.urandom(4).hex()}", folder, rank)
+
+
+@both
+def test_it_tells_its_progress_and_load_and_takes_each_change_of_an_adapter_twice(name, make, start, files):
+    engine, progress = make(name), []
+    server = start(engine, progress.append)
+    assert "loading the weights (75 %)" in progress
+    assert engine.read_load(server) == EngineLoad(0, 0, 0.0)
+    adapter = write_adapter(files)
+    for change, listed in 2 * [(engine.load_adapter, [adapter.name])] + 2 * [(engine.unload_adapter, [])]:
+        change(server, adapter)
+        assert server.models() == ("base", *listed)
+    with pytest.raises(UsageError, match=r"does not load the adapter; LoRA .*rank 99"):
+        engine.load_adapter(server, write_adapter(files, r=99))
+
+
+@both
+def test_an_architecture_without_adapters_is_served(name, make, start, files):
+    engine = make(name, variables=("STAND_IN_NO_LORA=1",))
+    server = start(engine)
+    with pytest.raises(UsageError, match=r"applies no adapters to its base; \w+Error: "):
+        engine.load_adapter(server, write_adapter(files))
+
+
+@both
+def test_a_failed_start_names_the_error_of_the_child(name, make, start):
+    with pytest.raises(LoadRefused, match="RuntimeError: Cannot find any model weights"):
+        start(make(name, weights=()))
+
+
+def test_an_error_from_which_it_recovers_is_not_the_cause(make):
+    lines = [
+        "ModuleNotFoundError: No module named 'deep_gemm'",
+        "(APIServer pid=7) pydantic_core._pydantic_core.ValidationError: 1 validation error for ModelConfig",
+        "(APIServer pid=7)   Value error, Unknown quantization method: int3.",
+    ]
+    assert make("vllm").find_cause(lines).endswith("for ModelConfig Value error, Unknown quantization method: int3.")
+
+
+@both
+@pytest.mark.parametrize(
+    "option", ["--api-key=k", "--api_key", "--data-parallel-size", "--tensor-par", "--trust-remote-code", "--config"]
+)
+def test_an_operator_cannot_contradict_the_site(name, option, make):
+    with pytest.raises(ConfigError, match=rf"\[engines.{name}\] has the option --[a-z-]+;"):
+        make(name, options=("--dtype", "half", option))
+
+
+@both
+def test_an_operators_options_come_last_but_for_the_address(name, make):
+    arguments = make(name, options=("--seed", "-1")).list_arguments(Path("/s"))
+    address = ["--uds", "/s"] if name == "vllm" else ["--host", "127.0.0.1", "--port", "30000"]
+    assert arguments[arguments.index("--seed") :] == ["--seed", "-1", *address]
+
+
+@pytest.mark.parametrize("config", [{"use_rslora": True}, {"rank_pattern": {"q_proj": 4}}, {"alpha_pattern": {"v": 1}}])
+def test_sglang_gets_no_adapter_that_it_would_scale_wrongly(config, make, files):
+    engine = make("sglang")
+    engine.check_adapter(write_adapter(files, use_rslora=False, rank_pattern={}))
+    with pytest.raises(UsageError, match=f"it ignores {next(iter(config))}"):
+        engine.check_adapter(write_adapter(files, **config))
+
+
+def test_an_adapter_that_has_trained_the_vision_tower_is_refused(make, files):
+    adapter, name = write_adapter(files), "base_model.model.model.vision_tower.layers.0.q_proj.lora_B.weight"
+    save_file({name: np.zeros((2, 2), np.float32)}, adapter.folder / "adapter_model.safetensors")
+    engine = make("vllm")
+    engine.check_adapter(adapter)
+    save_file({name: np.eye(2, dtype=np.float32)}, adapter.folder / "adapter_model.safetensors")
+    with pytest.raises(UsageError, match="reads images"):
+        engine.check_adapter(adapter)
+
+
+def test_sglang_embeds_without_the_cache_that_it_would_not_salt(make):
+    assert "--disable-radix-cache" in make("sglang", "embedding").list_arguments(Path("/s"))
+
+
+@pytest.mark.parametrize("free_gib", [80, 45])
+def test_sglang_gets_the_same_memory_beside_another_model(free_gib):
+    fraction = find_static_fraction(0.4, [GpuMemory(free_gib * GIB, 80 * GIB)])
+    assert fraction * (free_gib - 0.5) == pytest.approx(0.4 * 80 - 1.5, abs=0.1)
