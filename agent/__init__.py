@@ -1,3 +1,3 @@
 """Atoll: many small sites, one AI cluster, no centre."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

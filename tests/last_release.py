@@ -1,4 +1,4 @@
 """The release that tests of upgrades and of compatibility start from."""
 
-LAST_RELEASE = "68b4605d"
-"""The commit of 0.4.0."""
+LAST_RELEASE = "fccbd13f8"
+"""The commit of 0.5.0."""

@@ -16,6 +16,8 @@ from nat_networks import NetworkSite
 RELEASED = "3a624c4e"
 """The last release in which every site had to be able to call every other."""
 FIRST_RELEASED = "4ffc3cd"
+RELEASE_0_4 = "68b4605d"
+RELEASE_0_5 = "fccbd13f8"
 
 
 def released_program(folder: Path, commit: str = RELEASED) -> tuple[str, ...]:

@@ -9,11 +9,10 @@ import numpy as np
 import pytest
 from daemon_cluster import Daemon, has_finished, make_founder, make_member, running, scratch, start_together, wait_for
 from laptop import invited, takes_logins
-from released_sites import released_program
+from released_sites import RELEASE_0_5, released_program
 from safetensors.numpy import load_file
 
 from agent.client import Client
-from tests.last_release import LAST_RELEASE
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -53,7 +52,7 @@ def sites() -> Iterator[dict[str, Daemon]]:
         takes_logins(every["hub"], TRAINS)
         every["west"].configure(f"{TRAINS}[storage]\nshard_cache_bytes = {CACHE_BYTES}")
         every["old"].configure()
-        every["old"].program = released_program(folder / "released", LAST_RELEASE)
+        every["old"].program = released_program(folder / "released", RELEASE_0_5)
         with running(*every.values()):
             start_together(*every.values())
             yield every

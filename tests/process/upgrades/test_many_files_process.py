@@ -5,13 +5,12 @@ import struct
 
 import pytest
 from daemon_cluster import admit, found, running, scratch, wait_for
-from released_sites import released_program
+from released_sites import RELEASE_0_5, released_program
 from serving_site import MAGIKA
 
 from agent.wire.limits import MODEL_FILES_MAX
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
-RELEASE_0_5 = "fccbd13f8"
 LABELS = {0: "entailment", 1: "contradiction"}
 UNCONVERTED = ("--task", "zero-shot-classification", "--defaults", '{"candidate_labels": ["a", "b"]}')
 
