@@ -259,8 +259,9 @@ def test_one_application_has_the_ram_cache_until_a_second_one_comes(sites: list[
     assert min(count_cached("acme", letter) for letter in letters) > 50
     with ThreadPoolExecutor(3) as pool:
         assert max(pool.map(partial(count_cached, "bolt"), letters)) < 10
+    assert count_cached("acme", "y") < 10
+    wait_for(lambda: server_of(berlin, "lone:1").environ()["LLAMA_ARG_CACHE_RAM"] == "0", 30, "it restarts", [berlin])
     assert count_cached("acme", "z") < 10
-    assert server_of(berlin, "lone:1").environ()["LLAMA_ARG_CACHE_RAM"] == "0"
     assert count_cached("bolt", "z") < 10
     assert count_cached("bolt", "z") > 50
 

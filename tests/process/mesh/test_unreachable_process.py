@@ -42,6 +42,11 @@ class Three:
         """Why ``by`` does not use the site ``about``, as ``atoll members`` says it."""
         return str(rows(self.sites[by])[f"s{about}"]["unreachable"])
 
+    def list_removed(self, model: str) -> dict[str, str]:
+        """Return why s0 sends no request for the model to each site, as ``atoll route explain`` says it."""
+        removed = self.sites[0].get("/1/route/explain", model=model)["removed"]
+        return {row["name"]: row["removed_by"] for row in removed}
+
     def check(self, at: int, name: str) -> dict[str, object]:
         found = self.sites[at].get("/1/doctor")["checks"]
         return next(finding for finding in found if finding["check"] == name)
@@ -94,8 +99,8 @@ def test_a_site_without_tcp_is_named_and_not_used_until_its_ports_open(three: Th
     assert "retry-after" in refused.headers
     assert three.ask("single", at=1).status == 200, "its own applications are served"
     assert not three.check(0, "outbound calls")["ok"]
-    removed = three.sites[0].get("/1/route/explain", model="shared")["removed"]
-    assert any(row["name"] == "s1" and "cannot be called" in row["removed_by"] for row in removed)
+    # The explanation comes from the gateway's last report.
+    wait_for(lambda: "cannot be called" in three.list_removed("shared")["s1"], 10, "it is explained", three.sites)
     three.net.heal()
     wait_for(lambda: three.ask("single").status == 200, 30, "used again", three.sites)
 
