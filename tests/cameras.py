@@ -51,7 +51,8 @@ def clip(codec: str = "h264", frames: int = 100, *, is_still: bool = False, slic
 
     def encode(path: Path) -> None:
         options = {"preset": "ultrafast", "tune": "zerolatency", "g": str(KEY_FRAME_EVERY), "slices": str(slices)}
-        options["x265-params"] = f"log-level=error:open-gop=0:slices={slices}"
+        if codec == "hevc":
+            options["x265-params"] = f"log-level=error:open-gop=0:slices={slices}"
         with av.open(vtest()) as source, av.open(path, "w") as out:
             stream = out.add_stream(codec, 10, options, width=640, height=360, bit_rate=500_000)
             stream.codec_context.thread_count = 1

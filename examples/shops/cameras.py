@@ -35,7 +35,7 @@ def recording(path, frames, light):
     """Return an MP4 file of these frames, with this share of their brightness."""
     with av.open(file := io.BytesIO(), "w", "mp4") as clip:
         stream = clip.add_stream("h264", FPS, {"preset": "ultrafast", "crf": "21"}, width=640, height=360)
-        stream.thread_count = 1  # the same pixels with any number of cores
+        stream.codec_context.thread_count = 1  # the same pixels with any number of cores
         for picture in pictures(path, frames):
             pixels = picture * np.float32(light)
             clip.mux(stream.encode(av.VideoFrame.from_ndarray(pixels.astype(np.uint8))))

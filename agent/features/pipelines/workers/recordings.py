@@ -13,6 +13,7 @@ import numpy as np
 from av.container import InputContainer
 
 from agent.foundation.errors import UsageError
+from agent.workers.runtime.media_metadata import ANY_METADATA
 from agent.workers.runtime.tensors import Array
 
 RATE: Final = 16_000
@@ -38,9 +39,7 @@ def read_recording(file: bytes, check: Callable[[], None], rate: int = RATE) -> 
     """
     samples, seconds = bytearray(), 0.0
     try:
-        with av.open(
-            io.BytesIO(file), "r", options={"format_whitelist": CONTAINERS}, metadata_errors="ignore"
-        ) as opened:
+        with av.open(io.BytesIO(file), "r", options={"format_whitelist": CONTAINERS}, **ANY_METADATA) as opened:
             for _, frames in groupby(_frames(opened, check), _form):
                 mono = av.AudioResampler("flt", "mono", rate)  # it takes frames of only one form
                 for frame in chain(frames, [None]):  # None: what the resampler holds

@@ -30,7 +30,8 @@ class AnnotatedVideo:
         image = Image.fromarray(with_shapes(frame, self._machine.lines, self._machine.zones).pixels)
         self._draw(image, result, counts)
         if self._tick < 0:
-            self._stream.width, self._stream.height = (side + side % 2 for side in image.size)  # as H.264 needs them
+            codec = self._stream.codec_context
+            codec.width, codec.height = (side + side % 2 for side in image.size)  # as H.264 needs them
         picture = av.VideoFrame.from_ndarray(np.asarray(image))
         self._tick = max(self._tick + 1, round(frame.at / TICK_S))
         picture.pts, picture.time_base = self._tick, TICK_S

@@ -12,6 +12,7 @@ import numpy as np
 
 from agent.features.pipelines.workers.recordings import CONTAINERS
 from agent.foundation.errors import UsageError
+from agent.workers.runtime.media_metadata import ANY_METADATA
 from agent.workers.runtime.tensors import Array
 
 FRAME_PIXELS_MAX: Final = 4096 * 2304
@@ -22,7 +23,7 @@ def read_video(file: bytes, count: int, check: Callable[[], None]) -> Array:
     """Return so many evenly spaced frames in RGB; raises ``UsageError`` if the file has none."""
 
     def frames() -> Iterator[av.VideoFrame]:
-        with av.open(io.BytesIO(file), "r", options={"format_whitelist": CONTAINERS}) as opened:
+        with av.open(io.BytesIO(file), "r", options={"format_whitelist": CONTAINERS}, **ANY_METADATA) as opened:
             for frame in opened.decode(video=0):
                 check()
                 if frame.width * frame.height > FRAME_PIXELS_MAX:

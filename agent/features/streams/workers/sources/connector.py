@@ -12,6 +12,7 @@ import socket
 import ssl
 import struct
 import time
+import warnings
 from collections.abc import Iterator
 from http.client import HTTPException, IncompleteRead
 from pathlib import Path
@@ -38,6 +39,7 @@ from agent.features.streams.workers.sources.messages import (
     receive,
 )
 from agent.features.streams.workers.sources.rtsp_relay import relayed
+from agent.workers.runtime.media_metadata import ANY_METADATA
 from agent.workers.sandbox.sandbox import confine
 
 DECODER_WAIT_S: Final = 0.2
@@ -128,9 +130,12 @@ def open_camera(request: Connect, body: Body | None = None) -> InputContainer:
 
     def opened(**more: str) -> InputContainer:
         options = {**_OPTIONS, "ca_file": authorities_file(request), **more}
-        return av.open(
-            body or request.url, "r", demuxer, container_options=options, timeout=TIMEOUT_S, metadata_errors="ignore"
-        )
+        with warnings.catch_warnings():  # the options are for all kinds of camera, so each leaves some unused
+            warnings.filterwarnings("ignore", "The demuxer did not use these options")
+            camera: InputContainer = av.open(
+                body or request.url, "r", demuxer, container_options=options, timeout=TIMEOUT_S, **ANY_METADATA
+            )
+        return camera
 
     if demuxer == "v4l2":
         with contextlib.suppress(av.FFmpegError):  # raw frames are ten times as large, and USB limits their rate

@@ -9,8 +9,7 @@ import time
 import warnings
 from collections import Counter
 from dataclasses import dataclass
-from fractions import Fraction
-from typing import Any, BinaryIO, Final, cast
+from typing import Any, BinaryIO, Final, SupportsFloat, cast
 
 import av
 import numpy as np
@@ -35,6 +34,7 @@ from agent.features.streams.workers.sources.messages import (
     receive,
 )
 from agent.foundation.errors import RemoteFault
+from agent.workers.runtime.media_metadata import ANY_METADATA
 from agent.workers.sandbox.sandbox import confine
 
 MEMORY_BYTES: Final = 1 << 30
@@ -90,7 +90,9 @@ class Output:
         for reader in self._readers.values():
             reader.gate, reader.slot_at = MotionGate(self._watched), -math.inf
 
-    def offer(self, frame: av.VideoFrame, at: float, arrived_at: float, pixel_aspect: Fraction | None = None) -> None:
+    def offer(
+        self, frame: av.VideoFrame, at: float, arrived_at: float, pixel_aspect: SupportsFloat | None = None
+    ) -> None:
         """Deliver a frame to the readers for which it is due and passes the motion gate."""
         if at < self.due_at:
             return
@@ -131,7 +133,8 @@ class Output:
     def report(self, **frame: Any) -> None:
         """Send the counts."""
         self.wait_for_worker()
-        self._worker.send(MESSAGES.pack(Report(self.codec, **(frame | self.counts))))
+        frame.update(self.counts)
+        self._worker.send(MESSAGES.pack(Report(self.codec, **frame)))
         self.counts.clear()
         self._awaits_answer, self._reported_at = True, monotonic_s()
 
@@ -224,7 +227,7 @@ def _decode_connection(connector: BlockingChannel, described: Format, output: Ou
 
 
 def _decode_video(file: BinaryIO, request: DecodeFile, output: Output) -> bool:
-    with av.open(file, "r", container_options=_FILE_OPTIONS, metadata_errors="ignore") as video:
+    with av.open(file, "r", container_options=_FILE_OPTIONS, **ANY_METADATA) as video:
         stream = cast("av.VideoStream", video.streams.best("video"))
         intact, output.codec = IntactFrames(stream.codec_context), stream.codec_context.name
         usual_s = min(1 / float(stream.guessed_rate or 25), STEP_S_MAX)

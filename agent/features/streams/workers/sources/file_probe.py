@@ -7,6 +7,7 @@ from typing import BinaryIO, Final
 import av
 
 from agent.features.streams.workers.sources.messages import RECORDED_CHARS_MAX, FileFacts
+from agent.workers.runtime.media_metadata import ANY_METADATA, metadata_text
 
 _EXIF = 0x8769
 _TAKEN = 0x9003
@@ -29,11 +30,9 @@ def probe_picture(file: BinaryIO) -> FileFacts:
 def probe_video(file: BinaryIO, options: dict[str, str], step_s_max: float) -> FileFacts:
     """Add up the steps between a video's frames: an unfinished file states no length, and clocks jump."""
     # FFmpeg raises many kinds of errors for a damaged file, which decoding will report.
-    with (
-        contextlib.suppress(Exception),
-        av.open(file, "r", container_options=options, metadata_errors="ignore") as video,
-    ):
-        stream, recorded = video.streams.video[0], video.metadata.get("creation_time", "")[:RECORDED_CHARS_MAX]
+    with contextlib.suppress(Exception), av.open(file, "r", container_options=options, **ANY_METADATA) as video:
+        stream = video.streams.video[0]
+        recorded = metadata_text(video.metadata.get("creation_time", ""))[:RECORDED_CHARS_MAX]
         if (video.size or 0) > PROBED_BYTES_MAX and video.duration:
             return FileFacts(video.duration / av.time_base, recorded)
         usual_s = min(1 / float(stream.guessed_rate or 25), step_s_max)

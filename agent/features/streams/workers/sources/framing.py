@@ -66,7 +66,7 @@ class FramedImage:
             target[:] = _converted(frame, size, "rgb24").to_ndarray().transpose(2, 0, 1)
             return
         for colour, plane in zip((1, 2, 0), _converted(frame, size, "gbrp").planes, strict=True):
-            target[colour] = np.frombuffer(plane, np.uint8).reshape(height, -1)[:, :width]  # type: ignore[call-overload]
+            target[colour] = np.frombuffer(plane, np.uint8).reshape(height, -1)[:, :width]
 
 
 def watched_patches(masks: Sequence[Sequence[Sequence[float]]]) -> NDArray[np.bool_] | None:

@@ -88,8 +88,8 @@ def with_shapes(frame: Frame, lines: Shapes, zones: Shapes, masks: Sequence[Any]
         for name, shares in shapes.items():
             points = [(x * (image.width - 1), y * (image.height - 1)) for x, y in shares]
             pen.line([*points, points[0]], colour, size // 5)
-            middle = tuple(np.mean(points, axis=0))
-            pen.text(middle, name, colour, anchor="mm", font_size=size, stroke_width=2, stroke_fill="black")
+            across, down = np.mean(points, axis=0)
+            pen.text((across, down), name, colour, anchor="mm", font_size=size, stroke_width=2, stroke_fill="black")
     return replace(frame, pixels=np.asarray(image))
 
 

@@ -58,6 +58,12 @@ def test_joined_and_slightly_damaged_files_are_read_to_their_end(container: str,
         assert np.abs(np.fft.rfft(samples[-RATE:], RATE)).argmax() == pytest.approx(440, abs=1), name
 
 
+def test_metadata_that_is_no_utf_8_does_no_harm() -> None:
+    file = tone("wav", "pcm_s16le")
+    assert b"Lavf" in file
+    assert len(read_recording(file.replace(b"Lavf", b"L\xff\xfef"), go_on)) == RATE
+
+
 def test_a_file_of_which_much_cannot_be_read_is_refused() -> None:
     with pytest.raises(UsageError, match="is damaged"):  # FFmpeg cannot follow such a change in Ogg
         read_recording(tone("ogg", "libopus") + tone("ogg", "libopus", 1, 24_000, "mono"), go_on)
