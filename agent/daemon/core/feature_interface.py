@@ -283,7 +283,7 @@ class Core:
         found: Json = {}
         for feature in self.features:
             if feature.status:
-                is_told = feature.status.is_told()
+                is_told = feature.status.is_told()  # type: ignore[attr-defined]  # an instance binds no partial
                 keys = await feature.status()
                 found.update(keys.items() if is_told else dict.fromkeys(keys))
         return found

@@ -16,8 +16,8 @@ def _load() -> tuple[dict[str, Any], dict[str, tuple[Any, Any, bool]]]:
     compiled = files("agent.gateway.grpc").joinpath("open_inference.desc").read_bytes()
     pool = descriptor_pool.DescriptorPool()
     (file,) = descriptor_pb2.FileDescriptorSet.FromString(compiled).file
-    pool.AddSerializedFile(file.SerializeToString())  # type: ignore[no-untyped-call]
-    found = pool.FindFileByName(file.name)  # type: ignore[no-untyped-call]
+    pool.AddSerializedFile(file.SerializeToString())
+    found = pool.FindFileByName(file.name)
     classes = {
         name: message_factory.GetMessageClass(descriptor) for name, descriptor in found.message_types_by_name.items()
     }

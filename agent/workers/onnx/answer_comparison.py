@@ -67,17 +67,17 @@ def _rows(output: Array, axis: int) -> Array:
 
 def _compare_elements(found: Array, expected: Array) -> str:
     if expected.dtype.kind == "O":
-        return _beyond_ties(np.sum(found != expected), expected.size, "texts")
+        return _beyond_ties(int(np.sum(found != expected)), expected.size, "texts")
     finite = np.isfinite(expected)
     if not np.array_equal(np.isfinite(found), finite):
         return "is not finite where the CPU's is"
     found = found[finite].astype(np.float64)
     expected = expected[finite].astype(np.float64)
     distances = np.abs(found - expected)
-    if not (wrong := np.sum(distances > _tolerance(expected))):
+    if not (wrong := int(np.sum(distances > _tolerance(expected)))):
         return ""
     if not (found % 1).any() and not (expected % 1).any():  # labels or a mask, whose background proves nothing
-        return _beyond_ties(wrong, np.logical_or(found, expected).sum(), "values")
+        return _beyond_ties(wrong, int(np.logical_or(found, expected).sum()), "values")
     return f"differs from the CPU's by {100 * distances.max() / np.abs(expected).max(initial=NOISE_MAX):.0f} %"
 
 

@@ -75,7 +75,7 @@ def random_inputs(session: ModelSession, like: dict[str, Array], random: np.rand
 def _random(datatype: Datatype, shape: tuple[int, ...], random: np.random.Generator) -> Array:
     """Small numbers, which are also valid indices into any table with two entries."""
     if datatype.kind == "bytes":
-        words = np.array(["a", "bc"], dtype=object)
+        words: Array = np.array(["a", "bc"], dtype=object)
         return words[random.integers(0, 2, shape)]
     if datatype.kind == "float":
         return random.standard_normal(shape).astype(numpy_type(datatype))

@@ -182,7 +182,7 @@ def _without_overlaps(rows: Array) -> Array:
     areas = (rows[:, 2:4] - rows[:, :2]).prod(1)
     while len(rest) and len(kept) < BOXES_MAX:
         best, rest = rest[0], rest[1:]
-        kept.append(best)
+        kept.append(int(best))
         shared = (
             (np.minimum(rows[best, 2:4], rows[rest, 2:4]) - np.maximum(rows[best, :2], rows[rest, :2])).clip(0).prod(1)
         )

@@ -107,7 +107,8 @@ def _read_again(json_part: memoryview, name: str) -> list[Any]:
         content = read_exactly(json_part)
     except ValueError as error:
         raise UsageError(f"data of input {name!r} cannot be read", why=str(error)) from None
-    return next(item["data"] for item in content["inputs"] if item["name"] == name)
+    values: list[Any] = next(item["data"] for item in content["inputs"] if item["name"] == name)
+    return values
 
 
 def _floats(values: list[Any], tensor: InputTensor) -> Array:

@@ -4,7 +4,7 @@ import copy
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain, islice
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import torch
 from torch import Tensor
@@ -195,12 +195,12 @@ class IteratedSource:
         if set_epoch := getattr(getattr(loader, "sampler", None), "set_epoch", None):
             set_epoch(self._position.epoch)  # a DistributedSampler would repeat its order
         if not self._can_seek:
-            return iter(loader)
+            return iter(cast("Iterable[Any]", loader))
         with torch.random.fork_rng(devices=[]):  # PyTorch's samplers draw their seed for the first batch
             torch.default_generator.manual_seed(self._positions.seed_for(self._position.epoch))
             order = iter(loader.batch_sampler)
             first = [*islice(order, 1)]
-        rest = copy.copy(loader)
+        rest: Iterable[Any] = copy.copy(loader)
         vars(rest)["batch_sampler"] = islice(chain(first, order), self._position.offset, None)
         return iter(rest)
 

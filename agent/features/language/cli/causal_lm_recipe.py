@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from importlib.resources import files
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from agent.cli.jobs.code_recipes import CausalLmRecipe
 from agent.cli.models.folder_files import read_json
@@ -47,7 +47,10 @@ class TransformersCausalLm(CausalLmRecipe):
 
     def make_bundle(self, spec: JobSpec, job_file: Path) -> CodeBundle:
         """Return the recipe's source, with the job's settings."""
-        settings = spec.arguments | {"learning_rate": spec.learning_rate, "columns": _wanted_columns(spec)}
+        settings: dict[str, Any] = spec.arguments | {
+            "learning_rate": spec.learning_rate,
+            "columns": _wanted_columns(spec),
+        }
         if template := settings["chat_template"]:
             settings["chat_template"] = read_text(job_file.parent / template, BUNDLE_BYTES_MAX)
         package = files("agent.features.language") / "workers" / PACKAGE

@@ -128,7 +128,8 @@ class AdminSamples:
         return counts
 
     def _origins_of(self, name: str, sample: ListedSample) -> list[Origin]:
-        origins = [Origin(**fields | {"residency": tuple(fields["residency"])}) for fields in sample.derives_from]
+        stored: list[dict[str, Any]] = [one | {"residency": tuple(one["residency"])} for one in sample.derives_from]
+        origins = [Origin(**fields) for fields in stored]
         origins += [origin for origin in source_origins(self._core.settings) if origin.name == sample.source]
         if not (origins or self._core.settings.datasets[name].residency):
             what = f"dataset {name} has samples of an earlier release, which did not record where they may be"

@@ -36,7 +36,8 @@ class Monitor:
 
     def __init__(self, collector: Collector, models: LocalModels) -> None:
         self.collector, self._models, self._store = collector, models, collector.store
-        self.drift = Drift(**{"earlier": self._store.fact("drift_earlier") or []} | (self._store.fact("drift") or {}))
+        earlier: dict[str, Any] = {"earlier": self._store.fact("drift_earlier") or []}
+        self.drift = Drift(**earlier | (self._store.fact("drift") or {}))
         self.quality = QualityWatch(collector)
         self._account = AccountKeeper(collector, models, self.quality.is_fair)
         self._results: list[dict[str, Any]] = self._store.fact("comparisons") or []

@@ -81,7 +81,7 @@ class NamedEntities(TextPipeline):
 
     def _entities(self, tokens: list[_Scored], strategy: str) -> list[Entity]:
         if strategy in ("none", "simple"):
-            entities = [
+            entities: list[Entity] = [
                 self._entity(scored.scores, scored.word, scored, scored) | {"index": scored.index} for scored in tokens
             ]
         else:

@@ -251,7 +251,7 @@ class SourceSection(NamesPath):
         mapping = {key: value for key in MAPPING_KEYS if (value := getattr(self, key)) is not None}
         more |= {"silent_after_s": self.silent_after_s or SILENT_AFTER_S, "file_age_s_max": self.silent_after_s}
         more["mapping"] = {"stale_after_s": more["silent_after_s"]} | mapping
-        files = {
+        files: dict[str, Any] = {
             key: str(getattr(self, key) or "")
             for key in ("url_file", "password_file", "ca_file", "certificate_file", "key_file")
         }

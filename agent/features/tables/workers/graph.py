@@ -84,7 +84,7 @@ class Graph:
         """Append an operator; an operand that is no name becomes a constant."""
         name = f"step{len(self._nodes)}"
         inputs = [given if isinstance(given, str) else self._constant(given) for given in operands]
-        arrays = {
+        arrays: dict[str, Any] = {
             key: numpy_helper.from_array(value) for key, value in attributes.items() if isinstance(value, np.ndarray)
         }
         self._nodes.append(helper.make_node(operator, inputs, [name], **attributes | arrays))
@@ -101,7 +101,7 @@ class Graph:
     def select(self, table: Table, places: Iterable[int]) -> Table:
         """Take some columns."""
         chosen = np.array([*places], np.int64)
-        return Table(self.add("Gather", table.tensor, chosen, axis=1), [table.features[at] for at in chosen])
+        return Table(self.add("Gather", table.tensor, chosen, axis=1), [table.features[at] for at in chosen.tolist()])
 
     def join(self, tables: Sequence[Table]) -> Table:
         """Put tables side by side."""

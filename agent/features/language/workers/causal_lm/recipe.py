@@ -130,7 +130,7 @@ class Recipe:
             rate = self._settings["learning_rate"] * self.rate_share(run.step, run.progress)
             for part in parts:
                 is_local = part is not parts[-1] and isinstance(model, nn.parallel.DistributedDataParallel)
-                with model.no_sync() if is_local else nullcontext():  # type: ignore[operator]
+                with model.no_sync() if is_local else nullcontext():
                     summed = self._sum_losses(model, part, run.device)
                     # DDP and FSDP take the mean of the processes' gradients.
                     (summed * (run.processes / tokens)).backward()

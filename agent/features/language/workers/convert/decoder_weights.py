@@ -129,7 +129,8 @@ def safetensors(content: bytes | mmap.mmap) -> Tensors:
         kind, (first, last) = described["dtype"], described["data_offsets"]
         if kind not in _TYPES:
             raise NotSupported(f"its weights are {kind}")
-        found = np.frombuffer(content, _TYPES[kind], (last - first) // np.dtype(_TYPES[kind]).itemsize, begin + first)
+        count = (last - first) // np.dtype(_TYPES[kind]).itemsize
+        found: Array = np.frombuffer(content, _TYPES[kind], count, begin + first)
         if kind == "BF16":  # the upper half of a float32
             found = (found.astype(np.uint32) << 16).view(np.float32)
         return found.astype(np.float32, copy=False).reshape(described["shape"])

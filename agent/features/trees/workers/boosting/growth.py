@@ -223,4 +223,5 @@ class _Splits:
         right = total - left
         scores = [sums[0] * sums[0] / (sums[1].clip(0) + self._l2) for sums in (left, right, total)]
         is_allowed = np.minimum(left[1], right[1]) >= self._least
-        return np.where(is_allowed, scores[0] + scores[1] - scores[2], -1.0)
+        gains: Reals = np.where(is_allowed, scores[0] + scores[1] - scores[2], -1.0)
+        return gains
