@@ -13,6 +13,7 @@ Its ``__post_init__`` can check fields, but not set them. A class that has to, o
 
 import copy
 import dataclasses
+import sys
 from typing import Any, dataclass_transform
 
 import msgspec
@@ -26,7 +27,7 @@ class _DataclassFields:
         self._defaults = defaults
 
     def __get__(self, instance: object, owner: Any) -> Any:
-        bases = [vars(base).get("__annotations__", {}) for base in reversed(owner.__mro__)]
+        bases = [getattr(base, "__annotations__", {}) for base in reversed(owner.__mro__)]
         kinds = {name: kind for annotations in bases for name, kind in annotations.items()}
         namespace = {
             "__annotations__": {name: kinds[name] for name in owner.__struct_fields__},
@@ -50,7 +51,7 @@ class _StructType(msgspec.StructMeta):
 
     def __new__(cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any], /, **options: Any) -> "_StructType":
         defaults = {key: value for base in reversed(bases) for key, value in getattr(base, "_defaults", {}).items()}
-        for key in namespace.get("__annotations__", {}).keys() & namespace.keys():
+        for key in _read_annotations(namespace).keys() & namespace.keys():
             defaults[key] = declared = namespace[key]
             if isinstance(declared, dataclasses.Field):
                 assert declared.init, f"{name} sets {key} itself, so it must be a dataclass"
@@ -63,6 +64,16 @@ class _StructType(msgspec.StructMeta):
         if "__repr__" not in namespace and not all(field.repr for field in fields.values()):
             made.__repr__ = _show_public_fields  # type: ignore[method-assign,assignment]
         return made
+
+
+def _read_annotations(namespace: dict[str, Any]) -> dict[str, Any]:
+    """Return those of a class that is being defined. Since Python 3.14, its body has a function in their place."""
+    if sys.version_info >= (3, 14):
+        import annotationlib  # noqa: PLC0415 - earlier versions lack it
+
+        if annotate := annotationlib.get_annotate_from_class_namespace(namespace):
+            return annotationlib.call_annotate_function(annotate, annotationlib.Format.FORWARDREF)
+    return dict(namespace.get("__annotations__", {}))
 
 
 def _translate(field: dataclasses.Field[Any]) -> Any:

@@ -73,7 +73,7 @@ class JsonObject(dict[str, Any]):
     def __init_subclass__(cls) -> None:
         """Turn each annotation into an attribute that reads and writes its key."""
         cls._keys = {name: key for base in reversed(cls.__mro__) for name, key in vars(base).get("_keys", {}).items()}
-        for name in vars(cls).get("__annotations__", ()):
+        for name in cls.__annotations__:
             assert not hasattr(JsonObject, name), f"declare {cls.__name__}.{name} as {name}_"
             default = vars(cls).get(name, _REQUIRED)
             assert not isinstance(default, list | dict), f"all objects would share the default of {cls.__name__}.{name}"

@@ -105,7 +105,7 @@ def open_store(path: Path, form: StoreFormat, *, timeout_s: float = LOCK_WAIT_S)
 
 def _set_up(path: Path, form: StoreFormat, timeout_s: float) -> sqlite3.Connection:
     was_empty = is_empty(path)
-    database = sqlite3.connect(path, timeout_s, check_same_thread=form.is_for_one_thread)
+    database = sqlite3.connect(path, timeout=timeout_s, check_same_thread=form.is_for_one_thread)
     with _close_on_error(database):
         if form.is_autocommit:
             database.isolation_level = None
@@ -127,7 +127,7 @@ def _set_up(path: Path, form: StoreFormat, timeout_s: float) -> sqlite3.Connecti
 
 def open_existing(path: Path, form: StoreFormat, *, timeout_s: float = LOCK_WAIT_S) -> sqlite3.Connection:
     """Open the store of another process, without creating or setting up anything."""
-    database = sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", timeout_s, uri=True)
+    database = sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", timeout=timeout_s, uri=True)
     with _close_on_error(database):
         _check_version(database, path, form)
     return database

@@ -60,6 +60,7 @@ _DEBIAN_PACKAGES: Final = {
     "vision": "atoll-train",
     "gpu": "atoll-gpu",
 }
+_EXTENSIONS_PYTHON_MAX: Final = (3, 13)
 _IMAGE_VARIANTS: Final = {"train": "train", "transformers": "train", "vision": "train", "gpu": "gpu"}
 
 
@@ -90,6 +91,8 @@ class Installation:
 
     def advice(self, extra: Extra) -> str:
         """Return what to do to get the extra."""
+        if extra == "extensions" and sys.version_info[:2] > _EXTENSIONS_PYTHON_MAX:
+            return "it has no build for this Python, so use the Debian package, or Python 3.13 with EXTRAS=extensions"
         if command := self.command(extra):
             return f"run `{shlex.join(command)}`"
         if self.kind == "debian" and extra in _DEBIAN_PACKAGES:

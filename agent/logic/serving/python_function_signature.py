@@ -282,6 +282,9 @@ def _field(name: str, annotation: Any, what: str) -> tuple[TensorSpec, Kind]:
 
 def _plain(annotation: Any) -> Any:
     """Return the annotation without ``Annotated``, and ``X`` for ``X | None``."""
+    alias = get_origin(annotation) or annotation
+    if getattr(alias, "__name__", "") == "NDArray" and hasattr(alias, "__value__"):  # a ``type`` alias in newer numpy
+        return alias.__value__[get_args(annotation) or Any]
     if get_origin(annotation) is typing.Annotated:
         return _plain(get_args(annotation)[0])
     if get_origin(annotation) in (typing.Union, types.UnionType):
@@ -339,7 +342,7 @@ def _shape(dimensions: Any) -> tuple[int, ...] | None:
 
 def _datatype(annotation: Any, what: str) -> str:
     """Return the datatype that ``np.dtype[np.uint8]`` means; FP32 if it names none."""
-    scalar = (*get_args(annotation), Any)[0]
+    scalar: Any = (*get_args(annotation), Any)[0]
     if scalar is Any or isinstance(scalar, typing.TypeVar):
         return "FP32"
     try:

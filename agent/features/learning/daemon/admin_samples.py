@@ -128,7 +128,7 @@ class AdminSamples:
         return counts
 
     def _origins_of(self, name: str, sample: ListedSample) -> list[Origin]:
-        stored: list[dict[str, Any]] = [one | {"residency": tuple(one["residency"])} for one in sample.derives_from]
+        stored: list[dict[str, Any]] = [row | {"residency": tuple(row["residency"])} for row in sample.derives_from]
         origins = [Origin(**fields) for fields in stored]
         origins += [origin for origin in source_origins(self._core.settings) if origin.name == sample.source]
         if not (origins or self._core.settings.datasets[name].residency):
