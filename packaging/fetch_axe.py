@@ -10,8 +10,8 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-PACKAGE = "axe-core@4.14.1"
-SHA256 = "29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c"
+PACKAGE = "axe-core@4.14.2"
+SHA256 = "4f9b0b180ddb9182920e95d5ae9cf1c4d55b71b9ceacf1d1cf42b06b13de7e34"
 OUT = Path(__file__).resolve().parents[1] / ".cache/axe.min.js"
 TIMEOUT_S = 120
 

@@ -155,8 +155,9 @@ def install(
     """
     overrides, constraints = architecture.build / "overrides.txt", architecture.build / "constraints.txt"
     overrides.write_text("".join(f"{name}; sys_platform == 'none'\n" for name in (*_NOT_INSTALLED, *without)))
-    pins = (*(ROOT / "constraints.txt").read_text().splitlines(), *architecture.pins)
-    constraints.write_text("\n".join({line.partition("==")[0]: line for line in pins}.values()))
+    replaced = tuple(f"{pin.partition('==')[0]}==" for pin in architecture.pins)
+    pins = [line for line in (ROOT / "constraints.txt").read_text().splitlines() if not line.startswith(replaced)]
+    constraints.write_text("\n".join([*pins, *architecture.pins]))
     _run(
         sys.executable,
         "-m",

@@ -10,7 +10,7 @@
 #   --streams                 the agent, and the broker and the video of the tutorial on streams
 #   --system                  the Debian packages for `make test-system` and `make package`
 #   --no-system-packages      never install a Debian package
-#   PYTHON=/path/to/python3   the interpreter to use (3.11 or newer; default: the system's, else the first one found)
+#   PYTHON=/path/to/python3   the interpreter to use (3.11 to 3.14; default: that of .python-version, else the system's)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 trap 'exit 130' INT # pip turns Ctrl-C into an ordinary failure, after which a fallback would begin
@@ -90,22 +90,22 @@ install_system_packages() {
 }
 
 # --- Python -----------------------------------------------------------------------------------------
-is_usable() { "$1" -c 'import sys, venv; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; }
+# ONNX Runtime has no build for 3.15 yet.
+is_usable() { "$1" -c 'import sys, venv; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' >/dev/null 2>&1; }
 
-# The system's Python comes first: the Debian package runs on it, and it is a quarter faster than one that was
-# compiled without optimization, as version managers do by default.
 choose_python() {
-  local candidate
-  for candidate in ${PYTHON:+"$PYTHON"} /usr/bin/python3 python3.11 python3.12 python3.13 python3; do
+  local candidate wanted
+  wanted=$(cat .python-version)
+  for candidate in ${PYTHON:+"$PYTHON"} "python$wanted" /usr/bin/python3 python3.13 python3.12 python3.11 python3; do
     if has "$candidate" && is_usable "$candidate"; then
       command -v "$candidate"
       return 0
     fi
     if [ -n "${PYTHON:-}" ]; then
-      fail "PYTHON=$PYTHON is no Python 3.11 or newer with venv"
+      fail "PYTHON=$PYTHON is no Python 3.11 to 3.14 with venv"
     fi
   done
-  fail "no Python 3.11 or newer with venv found; on Debian: apt-get install python3"
+  fail "no Python 3.11 to 3.14 with venv found, and ONNX Runtime has no build for later ones; install Python $wanted"
 }
 
 fingerprint() { cat pyproject.toml constraints.txt packaging/setup.sh | sha256sum | cut -d' ' -f1; }
@@ -163,7 +163,7 @@ install_torch_for_cpu() { # the requirements that will be installed next
   if [ -e /dev/nvidiactl ] || [ -e /dev/nvmap ]; then return 0; fi
   local name names=(torch) builds=()
   if [[ ${1:-} == *torchvision* ]] || is_installed 'torchvision-*'; then names+=(torchvision); fi
-  for name in "${names[@]}"; do builds+=("$(grep "^$name==" constraints.txt)+cpu"); done
+  for name in "${names[@]}"; do builds+=("$(find_pin "$name")+cpu"); done
   # They may be installed already, or lie in a folder of wheels that pip is set to use.
   if pip_install --no-index --no-deps "${builds[@]}" 2>/dev/null; then return 0; fi
   if is_installed 'torch-*' && ! is_installed 'torch-*+cpu'; then return 0; fi
@@ -174,6 +174,16 @@ install_torch_for_cpu() { # the requirements that will be installed next
   # With ==, pip would keep the build for the CPU.
   local pinned=${builds[0]%+cpu}
   if [ "${#names[@]}" -gt 1 ]; then pip_install "${pinned/==/===}"; fi
+}
+
+# The line of constraints.txt that holds for this environment's Python, without its marker.
+find_pin() {
+  "$VENV/bin/python" -c '
+import sys
+from pip._vendor.packaging.requirements import Requirement
+for line in open("constraints.txt"):
+    if line.startswith(sys.argv[1] + "==") and ((marker := Requirement(line.strip()).marker) is None or marker.evaluate()):
+        print(line.partition(";")[0].strip())' "$1"
 }
 
 is_installed() { compgen -G "$VENV/lib/*/site-packages/$1.dist-info" >/dev/null; }

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from tests import cameras, llama_cpp_programs, mosquitto, npm_packages
 from tests.debian_programs import CACHE, ROOT, provide, provide_compiler, unpack
+from tests.packaged_python import packaged_python
 from tests.process.smollm import MINILM, download, smollm
 
 SLURM = "slurmctld slurmd slurm-client slurm-wlm-basic-plugins munge libmunge2 libhwloc15 libnuma1"
@@ -27,7 +28,7 @@ def fetch_mnist() -> None:
         return
     with tempfile.TemporaryDirectory(dir=CACHE) as folder:
         if not shutil.which("npm"):
-            llama_cpp_programs.install(Path(folder, "node"), "nodejs 22.*")
+            llama_cpp_programs.install(Path(folder, "node"), "nodejs 26.*")
         path = f"{os.environ['PATH']}:{folder}/node/bin"
         subprocess.run([sys.executable, script], env=os.environ | {"PATH": path}, check=True)
     if not is_complete(CACHE / "mnist"):
@@ -58,6 +59,7 @@ def fetch_for_system_tier() -> None:
     download(MINILM)
     runpy.run_path(str(ROOT / "examples/factory/machines.py"))["benchmark"](CACHE / "factory")
     npm_packages.installed()
+    packaged_python()
     subprocess.run([sys.executable, ROOT / "packaging/fetch_axe.py"], check=True)
 
 

@@ -1,4 +1,4 @@
-"""JavaScript clients and the TypeScript compiler, from npm, installed once. They run on Debian 12's Node.js 18."""
+"""JavaScript clients and the TypeScript compiler, from npm, installed once. They run on Node.js 26."""
 
 import fcntl
 import hashlib
@@ -6,10 +6,10 @@ import subprocess
 from pathlib import Path
 
 PACKAGES = (
-    "ai@6.0.347",
-    "@ai-sdk/openai@3.0.141",
-    "@ai-sdk/anthropic@3.0.146",
-    "zod@4.6.7",
+    "ai@7.1.27",
+    "@ai-sdk/openai@4.0.145",
+    "@ai-sdk/anthropic@4.0.129",
+    "zod@4.7.4",
     "js-tiktoken@1.0.21",  # has OpenAI's vocabulary, which Python's tiktoken would download
     "typescript@7.1.2",
 )

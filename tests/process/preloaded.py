@@ -33,6 +33,8 @@ from typing import IO, NoReturn
 import forked_children
 from preloaded_command import read_exit_code, request, send_signal
 
+from agent.drivers.system.linux_calls import pidfd_open
+
 ROOT = Path(__file__).parents[2]
 REQUEST_BYTES_MAX = 1 << 20
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
@@ -172,7 +174,7 @@ def serve(requests: socket.socket, client_lives: int) -> int:
                     end(become(*json.loads(data), streams))
                 with client, contextlib.suppress(OSError):  # it may have been ended meanwhile
                     client.send(str(pid).encode())
-                children[os.pidfd_open(pid)] = (pid, status)
+                children[pidfd_open(pid)] = (pid, status)
                 for stream in streams:
                     os.close(stream)
             else:

@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
 
+from agent.drivers.system.linux_calls import memfd_create
 from agent.foundation.errors import Malformed
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation.blockwise import make_range
@@ -40,7 +41,7 @@ def mean_of(updates: list[tuple[Parameters, int]], cuts: set[int] | None = None)
     ends = sorted({cut % chunks for cut in cuts or ()} - {0} | {chunks})
     made = b""
     for first, end in pairwise([0, *ends]):
-        descriptor = os.memfd_create("range")
+        descriptor = memfd_create("range")
         size = make_range(Mean(mean, JOB), range(first, end), descriptor, 2)
         made += os.pread(descriptor, size, 0)
         os.close(descriptor)

@@ -12,10 +12,12 @@ import pytest
 
 pytestmark = pytest.mark.slow
 
-MEMORY_MIB_MAX = 68
-"""Of private memory after the imports with all features, which take about 63. A module of ours takes about 30 kB."""
-START_MIB_MAX = 60
-"""The same without the features that load on demand: about 56."""
+EXTRA_MIB = 12 if sys.version_info >= (3, 14) else 0
+"""How much more the same imports take than with the Python 3.11 of the Debian package."""
+MEMORY_MIB_MAX = 68 + EXTRA_MIB
+"""Of private memory after the imports with all features: about 66 with 3.11. A module of ours takes about 30 kB."""
+START_MIB_MAX = 60 + EXTRA_MIB
+"""The same without the features that load on demand: about 57."""
 LIBRARIES = {
     *("cryptography", "iso3166", "msgpack", "msgspec", "orjson", "packaging", "psutil", "typing_extensions"),
     *("aiohttp", "aiohappyeyeballs", "aiosignal", "attr", "frozenlist", "idna", "multidict", "propcache", "yarl"),

@@ -8,6 +8,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from agent.daemon.core import lifecycle
 from agent.daemon.models import serving_supervisor
@@ -26,7 +27,8 @@ def name_of(requirement: str) -> str:
 
 def pins() -> dict[str, str]:
     lines = (ROOT / "constraints.txt").read_text().splitlines()
-    return dict(line.split("==") for line in lines if line and not line.startswith("#"))
+    pinned = [Requirement(line) for line in lines if line and not line.startswith("#")]
+    return {pin.name: str(pin.specifier) for pin in pinned if pin.marker is None or pin.marker.evaluate()}
 
 
 def project() -> dict[str, object]:

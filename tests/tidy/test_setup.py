@@ -15,7 +15,7 @@ case "$*" in
   "-m venv"*) mkdir -p .venv/bin; cp "$0" .venv/bin/python; cp "$0" .venv/bin/uv ;;
   *fetch_mnist*) mkdir -p .cache/mnist; touch .cache/mnist/SOURCE ;;
   *torch-backend* | *+cpu) exit 1 ;;
-  *tomllib*) exec "$REAL_PYTHON" "$@" ;;
+  *tomllib* | *Requirement*) exec "$REAL_PYTHON" "$@" ;;
   -u) echo 0 ;;
 esac
 """
@@ -26,7 +26,7 @@ esac
 def checkout(tmp_path: Path) -> Path:
     for folder in ("packaging", "bin", ".cache"):
         (tmp_path / folder).mkdir()
-    for name in ("pyproject.toml", "constraints.txt", "packaging/setup.sh"):
+    for name in (".python-version", "pyproject.toml", "constraints.txt", "packaging/setup.sh"):
         shutil.copy(ROOT / name, tmp_path / name)
     for name in TOOLS:
         (tmp_path / "bin" / name).symlink_to(shutil.which(name) or name)

@@ -161,8 +161,9 @@ def test_the_page_shows_and_asks_all_sites(sites: list[Daemon]) -> None:
         with browser.open(f"{page}{path}", data, timeout=60) as response:
             return json.load(response)
 
-    with pytest.raises(urllib.error.HTTPError, match="401"):
+    with pytest.raises(urllib.error.HTTPError, match="401") as refused:
         ask("/data/sites")
+    refused.value.close()
     ask("/session", {"link": link})
 
     def versions() -> set[str | None]:

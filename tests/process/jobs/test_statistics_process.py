@@ -45,7 +45,7 @@ def visits(name: str) -> dict:
         "age": age,
         "bmi": np.where(rng.random(rows) < 0.05, np.nan, bmi),
         "target": (age > 60).astype(int),
-        "seen": np.datetime64("2023-01-13") + rng.integers(0, 700, rows),
+        "seen": np.datetime64("2023-01-13") + rng.integers(0, 700, rows).astype("timedelta64[D]"),
         "ward": rng.choice(["north", "south", "<b>east</b>"], rows),
         "hiv": rng.integers(0, 2, rows),
     }

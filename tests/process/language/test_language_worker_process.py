@@ -17,6 +17,7 @@ from smollm import smollm
 import agent
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
+from agent.drivers.system.linux_calls import memfd_create
 from agent.features.language.cli.encoder_conversion import converted_encoder, golden_of
 from agent.features.language.cli.language_conversion import GOLDEN, converted
 from agent.logic.distribution.manifest import digest_of_data
@@ -122,7 +123,7 @@ class Worker:
     def load(self, model: bytes, golden: str = "", weights: bytes = b"") -> Any:
         descriptors, digests = [], []
         for content in (model, weights) if weights else (model,):
-            descriptors.append(os.memfd_create("model"))
+            descriptors.append(memfd_create("model"))
             os.write(descriptors[-1], content)
             digests.append(digest_of_data(content))
         message = LoadModel(KEY, "smol", "1", "berlin", digests[0], (CUDA,), golden, 0.0, *digests[1:])

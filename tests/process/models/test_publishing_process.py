@@ -16,6 +16,7 @@ from PIL import Image
 from preloaded import preloaded
 from serving_site import save_model
 
+from tests.packaged_python import packaged_python
 from tests.unit.workers.small_decoder import language_folder
 from tests.unit.workers.small_encoder import encoder_folder
 
@@ -342,8 +343,18 @@ def test_the_official_client_gets_calls_by_their_schema_and_several_answers(site
     assert several.usage.completion_tokens <= 15
 
 
-def test_a_broken_image_ends_nothing_but_its_own_request(sites: list[Daemon], tmp_path: Path) -> None:
+@pytest.fixture
+def sites_with_extensions() -> Iterator[list[Daemon]]:
+    def use_packaged_python(site: Daemon) -> None:
+        site.program = (str(packaged_python()), "-m", "agent")
+
+    with that_met({"rome": "IT"}, use_packaged_python) as sites:
+        yield sites
+
+
+def test_a_broken_image_ends_nothing_but_its_own_request(sites_with_extensions: list[Daemon], tmp_path: Path) -> None:
     """The decoder of onnxruntime-extensions ends its process."""
+    sites = sites_with_extensions
     model = parser.parse_model(
         """<ir_version: 8, opset_import: ["" : 17, "com.microsoft.extensions" : 1]>
         g (uint8[N] x) => (uint8[H, W, 3] y) { y = com.microsoft.extensions.DecodeImage(x) }"""

@@ -20,6 +20,7 @@ import agent
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
+from agent.drivers.system.linux_calls import memfd_create
 from agent.drivers.training.trainer_client import check_confined
 from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
 from agent.logic.distribution.manifest import digest_of_data
@@ -124,7 +125,7 @@ class Process:
         self.attach()
         sources = (SourceFile(path, text.encode()) for path, text in sorted(files.items()))
         bundle = CodeBundle("serve.py", tuple(sources)).packed()
-        descriptor = os.memfd_create("bundle")
+        descriptor = memfd_create("bundle")
         os.write(descriptor, bundle)
         digest = digest_of_data(bundle)
         load = LoadModel(KEY, "reader", "1", "berlin", digest, (), golden)

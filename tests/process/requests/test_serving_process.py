@@ -185,8 +185,9 @@ def test_metrics_count_what_happened(site: ServingSite) -> None:
     apart = f"http://127.0.0.1:{site.metrics_port}"
     with urllib.request.urlopen(apart + "/metrics") as alone:
         assert b"nv_inference_request_success" in alone.read()
-    with pytest.raises(urllib.error.HTTPError, match="404"):
+    with pytest.raises(urllib.error.HTTPError, match="404") as refused:
         urllib.request.urlopen(apart + "/v2/health/live")
+    refused.value.close()
     site.wait(lambda: site.traffic and site.traffic[-1].requests == int(lines["atoll_requests_total"]))
 
 

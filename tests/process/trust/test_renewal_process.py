@@ -76,7 +76,8 @@ class Asking:
                 assert self.once()
                 self.answers += 1
             except urllib.error.HTTPError as error:
-                self.troubles.append(f"{error} {error.read()[:300]!r}")
+                with error:
+                    self.troubles.append(f"{error} {error.read()[:300]!r}")
             except (OSError, AssertionError) as error:
                 self.troubles.append(f"{datetime.now(UTC):%H:%M:%S} {error!r}")
 

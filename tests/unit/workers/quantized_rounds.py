@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from agent.drivers.system.linux_calls import memfd_create
 from agent.logic.training.aggregation_messages import (
     ApplyRanges,
     Averaged,
@@ -38,7 +39,7 @@ class Spoiled(Exception):
 
 @contextlib.contextmanager
 def files(*contents: bytes) -> Iterator[list[int]]:
-    descriptors = [os.memfd_create("test") for _ in contents]
+    descriptors = [memfd_create("test") for _ in contents]
     try:
         for descriptor, data in zip(descriptors, contents, strict=True):
             os.write(descriptor, data)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from agent.drivers.system.linux_calls import memfd_create
 from agent.foundation.ids import JobId
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.aggregation import RULES
@@ -59,7 +60,7 @@ def outer_step(job: Job, base: Stored, mean: Floats, before: Stored | None) -> t
         def aggregate(self, at: slice, out: Floats, _: Buffers) -> None:
             out[:] = mean[at]
 
-    kind, descriptor = RULES[job.outer], os.memfd_create("after")
+    kind, descriptor = RULES[job.outer], memfd_create("after")
     after = create(state_outline(base, kind.first_state(job)), descriptor)
     os.close(descriptor)
     return result_of(kind(Given(Updates(base), job), base, before, after)).values, after

@@ -4,6 +4,7 @@ import shutil
 import socket
 import sqlite3
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -117,7 +118,7 @@ def test_a_full_disk_is_a_problem_and_one_that_fills_up_is_advice(
 def test_the_database_is_known_by_its_first_bytes_and_never_opened(
     settings: SiteSettings, look: Look, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with sqlite3.connect(settings.store_path) as database:
+    with closing(sqlite3.connect(settings.store_path)) as database, database:
         database.execute("PRAGMA application_id = 0x41544F4C")
         database.execute("CREATE TABLE t (x)")
     database.close()

@@ -1,5 +1,6 @@
 import asyncio
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -151,7 +152,7 @@ async def test_closing_finishes_what_is_queued_and_refuses_the_rest(tmp_path: Pa
     await store.close()
     with pytest.raises(StoreFault, match="closed"):
         await store.commit([job("late")])
-    with sqlite3.connect(tmp_path / "atoll.db") as connection:
+    with closing(sqlite3.connect(tmp_path / "atoll.db")) as connection, connection:
         assert connection.execute("SELECT count(*) FROM jobs").fetchone() == (20,)
     connection.close()
 

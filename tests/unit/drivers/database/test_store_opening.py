@@ -119,13 +119,13 @@ async def test_an_undamaged_neighbour_of_old_damage_reports_nothing(tmp_path: Pa
 
 async def test_a_database_of_something_else_is_left_alone(tmp_path: Path) -> None:
     path = tmp_path / "atoll.db"
-    with sqlite3.connect(path) as connection:
+    with contextlib.closing(sqlite3.connect(path)) as connection, connection:
         connection.execute("CREATE TABLE theirs (x)")
     connection.close()
     before = path.read_bytes()
     with pytest.raises(ConfigError, match="not an Atoll database"):
         await Store.open(path)
-    with sqlite3.connect(path) as connection:
+    with contextlib.closing(sqlite3.connect(path)) as connection, connection:
         assert connection.execute("SELECT name FROM sqlite_master").fetchall() == [("theirs",)]
     connection.close()
     assert before
@@ -134,7 +134,7 @@ async def test_a_database_of_something_else_is_left_alone(tmp_path: Path) -> Non
 async def test_a_newer_schema_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "atoll.db"
     await make(path, [PEER])
-    with sqlite3.connect(path) as connection:
+    with contextlib.closing(sqlite3.connect(path)) as connection, connection:
         connection.execute(f"PRAGMA user_version={SCHEMA_VERSION + 1}")
     connection.close()
     with pytest.raises(ConfigError, match="newer"):

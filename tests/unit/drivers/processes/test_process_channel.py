@@ -11,6 +11,7 @@ import uvloop
 
 from agent.drivers.processes.blocking_channel import FRAME_BYTES_MAX, BlockingChannel, pair
 from agent.drivers.processes.process_channel import QUEUE_FRAMES_MAX, Channel
+from agent.drivers.system.linux_calls import memfd_create
 from agent.foundation.errors import Busy, Malformed, Unreachable
 
 
@@ -47,7 +48,7 @@ def test_descriptors_stay_with_their_frame(with_uvloop: bool) -> None:  # noqa: 
     async def work() -> None:
         left_end, right_end = pair()
         left, right = Channel(left_end), Channel(right_end)
-        files = [os.memfd_create(f"f{i}") for i in range(4)]
+        files = [memfd_create(f"f{i}") for i in range(4)]
         for number, file in enumerate(files):
             os.write(file, b"%d" % number)
         await left.send(b"none")
@@ -89,7 +90,7 @@ async def test_a_send_waits_for_a_slow_reader() -> None:
 async def test_a_full_queue_refuses_and_a_closed_end_fails_the_waiting() -> None:
     left_end, right_end = pair()
     left = Channel(left_end)
-    file = os.memfd_create("file")
+    file = memfd_create("file")
     waiting = asyncio.create_task(left.send(bytes(8_000_000), [file]))
     await asyncio.sleep(0)
     os.close(file)
@@ -174,7 +175,7 @@ def test_the_blocking_end_speaks_the_same_frames() -> None:
 
     thread = threading.Thread(target=serve)
     thread.start()
-    file = os.memfd_create("file")
+    file = memfd_create("file")
     left.send(b"abc", [file])
     os.close(file)
     frame = left.receive()

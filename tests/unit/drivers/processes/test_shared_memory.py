@@ -5,6 +5,7 @@ import os
 import pytest
 
 from agent.drivers.processes.shared_memory import HEADER_BYTES, SharedSlots, doorbell_pair
+from agent.drivers.system.linux_calls import memfd_create
 from agent.foundation.errors import Malformed
 from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX
 
@@ -60,7 +61,7 @@ def test_views_outlive_a_close() -> None:
 
 def test_other_descriptors_are_refused() -> None:
     read_end, write_end = os.pipe()
-    plain = os.memfd_create("plain", os.MFD_ALLOW_SEALING)
+    plain = memfd_create("plain", may_seal=True)
     os.ftruncate(plain, 8192)
     for descriptor in (read_end, write_end, plain):
         with pytest.raises(Malformed):

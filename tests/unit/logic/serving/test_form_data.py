@@ -97,7 +97,13 @@ def test_a_header_that_the_email_package_has_folded_is_read():
     assert [(field.name, field.content) for field in fields] == [("file", b"one\r\n two")]
 
 
-@pytest.mark.parametrize("parameter", ["{0}*0*=a; {0}*=b", "{0}*=\0''a", "{0}*=idna''a"])
+def test_a_boundary_that_is_given_twice_is_refused():
+    """Python 3.11 cannot read the header, and 3.14 takes the first one."""
+    with pytest.raises(UsageError, match=r"names no boundary|does not occur"):
+        read_multipart(form(), "multipart/form-data; boundary*0*=a; boundary*=b")
+
+
+@pytest.mark.parametrize("parameter", ["{0}*=\0''a", "{0}*=idna''a"])
 def test_a_wrongly_encoded_parameter_is_refused(parameter):
     with pytest.raises(UsageError, match="names no boundary"):
         read_multipart(form(), f"multipart/form-data; {parameter.format('boundary')}")

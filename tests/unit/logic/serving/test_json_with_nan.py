@@ -40,7 +40,7 @@ def test_they_take_no_more_memory_than_other_numbers(number: bytes) -> None:
 
 
 def test_depth_is_bounded() -> None:
-    for depth in (1_010, 100_000):
+    for depth in (1_025, 100_000):  # orjson reads 1,024 levels
         with pytest.raises(ValueError, match=r"depth|deep"):
             read_json(b"[" * depth + b"NaN" + b"]" * depth)
 

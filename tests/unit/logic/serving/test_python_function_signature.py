@@ -72,7 +72,9 @@ def test_each_annotation_has_a_kind(annotation: Any, kind: str) -> None:
     ("annotation", "datatype", "shape", "is_any_shape"),
     [
         (np.ndarray, "FP32", (-1,), True),
+        (NDArray, "FP32", (-1,), True),
         (NDArray[Any], "FP32", (-1,), True),
+        (NDArray[np.int8] | None, "INT8", (-1,), True),
         (NDArray[np.float64], "FP64", (-1,), True),
         (NDArray[np.bool_], "BOOL", (-1,), True),
         (NDArray[np.longlong], "INT64", (-1,), True),

@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from agent.drivers.system.linux_calls import memfd_create
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.training.aggregation_messages import (
     Averaged,
@@ -146,7 +147,7 @@ def ranges_of(updates: Sequence[tuple[Stored, int]], cuts: Sequence[int]) -> lis
         for update, samples in updates:
             part = update.content[first * CHUNK_BYTES : end * CHUNK_BYTES]
             mean.include_part(part, chunks, samples)
-        descriptor = os.memfd_create("range")
+        descriptor = memfd_create("range")
         size = make_range(Mean(mean, JOB), chunks, descriptor, 2)
         parts.append(memoryview(os.pread(descriptor, size + 1, 0)))
         os.close(descriptor)
@@ -188,7 +189,7 @@ def test_ranges_that_do_not_fit_are_refused() -> None:
     mean.include(big(1), 1)
     for out in (range(5, 6), range(3, 3), range(6)):
         with pytest.raises(Malformed, match="chunks"):
-            make_range(Mean(mean, JOB), out, os.memfd_create("x"), 1)
+            make_range(Mean(mean, JOB), out, memfd_create("x"), 1)
 
 
 def test_a_part_of_another_file_is_refused() -> None:
@@ -218,7 +219,7 @@ def test_a_late_part_counts_by_what_it_changed() -> None:
         for update, samples, started_from in ((late, 2, older), (fresh, 3, None)):
             part = update.content[chunks.start * CHUNK_BYTES : chunks.stop * CHUNK_BYTES]
             mean.include_part(part, chunks, samples, started_from)
-        descriptor = os.memfd_create("range")
+        descriptor = memfd_create("range")
         size = make_range(Mean(mean, JOB), chunks, descriptor, 1)
         parts.append(os.pread(descriptor, size, 0))
         os.close(descriptor)

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import save
 
+from agent.drivers.system.linux_calls import memfd_create
 from agent.foundation.errors import Malformed
 from agent.logic.bundles.error_summary import summary_of
 from agent.logic.training.aggregation_messages import Averaged, BeginMean, FinishMean, IncludeUpdate
@@ -32,7 +33,7 @@ def file() -> Iterator[File]:
     opened: list[int] = []
 
     def make(data: bytes | memoryview = b"") -> int:
-        opened.append(os.memfd_create("test"))
+        opened.append(memfd_create("test"))
         io.FileIO(opened[-1], "w", closefd=False).write(data)
         return opened[-1]
 

@@ -2,6 +2,7 @@
 
 import importlib.util
 import re
+import subprocess
 
 import pytest
 from onnx import helper, parser
@@ -9,10 +10,18 @@ from onnx import helper, parser
 from agent.drivers.system.extras import install_advice
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.onnx_extensions import extensions_library, uses_extensions
-from agent.workers.runtime.session import ModelSession
+from tests.debian_programs import ROOT
+from tests.packaged_python import packaged_python
 
 LOWER = """<ir_version: 8, opset_import: ["" : 17, "ai.onnx.contrib" : 1]>
 g (string[N] x) => (string[N] y) { y = ai.onnx.contrib.StringLower(x) }"""
+RUN = """
+import sys
+from agent.workers.runtime.onnx_extensions import extensions_library
+from agent.workers.runtime.session import ModelSession
+session = ModelSession(sys.stdin.buffer.read(), "m", "1", (), extensions=extensions_library())
+print(session.run_plain({"x": ["ABC"]})[0].tolist())
+"""
 
 
 def test_models_with_these_operators_are_recognised() -> None:
@@ -26,8 +35,8 @@ def test_models_with_these_operators_are_recognised() -> None:
 
 def test_the_operators_run() -> None:
     content = parser.parse_model(LOWER).SerializeToString()
-    session = ModelSession(content, "m", "1", (), extensions=extensions_library())
-    assert session.run_plain({"x": ["ABC"]})[0].tolist() == ["abc"]
+    done = subprocess.run([packaged_python(), "-c", RUN], input=content, cwd=ROOT, capture_output=True, check=False)
+    assert done.stdout == b"['abc']\n", done.stderr.decode()
 
 
 def test_a_site_without_the_package_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -218,7 +218,7 @@ OF_HARDWARE = ("/sys/bus/pci/devices", "/sys/devices/system/memory/block_size_by
 CUDA_INIT = [
     "open(f'/proc/self/task/{thread.native_id}/comm', 'w').write('cuda')",
     "open(f'/proc/{os.getppid()}/comm', 'w')",
-    "os.memfd_create('x')",
+    "memfd_create('x')",
 ]
 
 
@@ -226,6 +226,7 @@ def test_only_a_worker_with_a_gpu_may_name_its_threads_as_cuda_does(tmp_path: Pa
     """Without that ``cuInit`` fails; the thread is younger than the sandbox, as CUDA's are."""
     before = """
         import threading
+        from agent.drivers.system.linux_calls import memfd_create
         from agent.workers.sandbox.system_call_filter import DENIED, UNCOUNTED
         plain = confine
         def confine(**given):

@@ -12,7 +12,7 @@ def test_weighted_classes_agree_with_scikit_learn():
     rng, names = np.random.default_rng(0), ["a", "b:c", "d"]
     (answers, labels), weights = rng.choice(names, (2, 200), p=[0.7, 0.2, 0.1]).tolist(), rng.random(200)
     totals, given = added(map(totals_of, answers, labels, weights)), {"y_true": labels, "y_pred": answers}
-    precision, recall, f1, _ = sklearn.precision_recall_fscore_support(**given, sample_weight=weights)
+    precision, recall, f1, _ = sklearn.precision_recall_fscore_support(**given, sample_weight=weights, average=None)
     assert recalls(totals) == pytest.approx(dict(zip(names, recall, strict=True)))
     assert precisions(totals) == pytest.approx(dict(zip(names, precision, strict=True)))
     assert value("f1", totals) == pytest.approx(f1.mean())

@@ -11,6 +11,7 @@ import pytest
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
+from agent.drivers.system.linux_calls import memfd_create
 from agent.features.language.logic.translation.routes import ROUTES, upstream_request
 from agent.features.model_servers.drivers.model_server_client import ModelServer, ServerConnection
 from agent.features.model_servers.workers import server_pool
@@ -51,7 +52,7 @@ class Worker:
 
     async def load(self, upstream):
         content = upstream.encode()
-        descriptor = os.memfd_create("model")
+        descriptor = memfd_create("model")
         os.write(descriptor, content)
         digest = digest_of_data(content)
         message = LoadModel(KEY, "llama", "1", "berlin", digest, ())

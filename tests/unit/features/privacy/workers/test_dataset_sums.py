@@ -49,7 +49,7 @@ def pooled() -> dict:
         "change": rng.normal(0, 3e-5, ROWS),
         "born": rng.integers(1930, 2006, ROWS),
         "smokes": rng.integers(0, 2, ROWS),
-        "seen": np.datetime64("2021-03-07") + rng.integers(0, 900, ROWS),
+        "seen": np.datetime64("2021-03-07") + rng.integers(0, 900, ROWS).astype("timedelta64[D]"),
         "ward": rng.choice(["north", "south", "east", None], ROWS),
     }
 

@@ -224,7 +224,7 @@ def test_an_evaluation_changes_nothing(tmp_path: Path) -> None:
 
 
 def test_the_model_names_its_columns_and_sites_confirm_only_the_right_file(tmp_path: Path) -> None:
-    days = np.datetime64("2024-01-01") + np.arange(300)
+    days = np.datetime64("2024-01-01") + np.arange(300).astype("timedelta64[D]")
     columns = {
         "Day": days,
         "ward": np.tile(["a", "b", ""], 100),

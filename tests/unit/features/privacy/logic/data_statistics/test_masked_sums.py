@@ -60,7 +60,7 @@ def read(folder: Path, seed: int, text: str = TEXT) -> DataSums:
     columns = {
         "age": rng.normal(50, 12, rows).round(),
         "huge": rng.normal(0, 1, rows) * 10.0 ** rng.integers(-30, 37, rows),
-        "seen": np.datetime64("2023-01-13") + rng.integers(0, 700, rows),
+        "seen": np.datetime64("2023-01-13") + rng.integers(0, 700, rows).astype("timedelta64[D]"),
         "ward": rng.choice(["north", "south", "x", ""], rows),
         "sparse": np.where(rng.random(rows) < 0.5 * seed, -1.5, np.nan),
         "rare": np.arange(rows) < 1,
