@@ -105,7 +105,7 @@ def machine_findings(*, has_data: bool) -> Iterator[Finding]:
 
 def _python() -> Finding:
     ok = sys.version_info[:2] >= PYTHON_MIN
-    return fine_if(ok, f"{platform.python_version()} at {sys.executable}", "install Python 3.11 or newer")
+    return fine_if(ok, f"{platform.python_version()} at {sys.executable}", "install Python 3.14")
 
 
 def _sqlite() -> Finding:
