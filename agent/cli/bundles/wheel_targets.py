@@ -1,7 +1,7 @@
 """The kind of machine for which wheels are fetched.
 
-At a site, the others are taken to be like it. A laptop says nothing about them, so there the wheels are those for the
-most common one: x86-64, with the Python of the Debian package and the container images.
+At a site, the others are taken to be like it. A laptop says nothing about them, so there the wheels are those for
+x86-64, with the Python of the site that it has logged in to.
 """
 
 import sys
@@ -11,10 +11,13 @@ from typing import Final
 
 from packaging.tags import Tag, compatible_tags, cpython_tags
 
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.site_queries import read_status
 from agent.drivers.system.installed_packages import wheel_tags
 from agent.drivers.system.platforms import IS_LINUX
 
-PYTHON: Final = (3, 11)
+PYTHON: Final = "3.11"
+"""That of the Debian package and the container images."""
 GLIBC_MINORS: Final = range(35, 4, -1)
 """From the C library of Ubuntu 22.04, the oldest system that the packages support, down to that of manylinux1."""
 _OLD_NAMES: Final = ("manylinux2014", "manylinux2010", "manylinux1")
@@ -40,17 +43,19 @@ def this_machine() -> WheelTarget:
     )
 
 
-def sites(*, is_login: bool = False) -> WheelTarget:
+def sites(client: AdminClient | None = None) -> WheelTarget:
     """Return what sites are taken to be."""
-    return this_machine() if IS_LINUX and not is_login else packaged_site()
+    if client is not None and client.is_login:
+        return packaged_site(read_status(client).python or PYTHON)
+    return this_machine() if IS_LINUX else packaged_site()
 
 
-def packaged_site() -> WheelTarget:
-    """Return a site from the Debian package for x86-64."""
+def packaged_site(version: str = PYTHON) -> WheelTarget:
+    """Return a site from the Debian package for x86-64, or one like it with another version of Python."""
     names = (*(f"manylinux_2_{minor}" for minor in GLIBC_MINORS), *_OLD_NAMES)
     platforms = [f"{name}_x86_64" for name in names]
-    version, abi = "{}.{}".format(*PYTHON), "cp{}{}".format(*PYTHON)
-    tags = (*cpython_tags(PYTHON, [abi], platforms), *compatible_tags(PYTHON, abi, platforms))
+    numbers, abi = tuple(map(int, version.split("."))), f"cp{version.replace('.', '')}"
+    tags = (*cpython_tags(numbers, [abi], platforms), *compatible_tags(numbers, abi, platforms))
     markers = {
         "os_name": "posix",
         "sys_platform": "linux",

@@ -281,7 +281,7 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack, *, is_dry_run: bo
     wheels = None
     if code is not None:
         raw = _without_bundled_keys(raw, spec)
-        target = sites(is_login=client.is_login)
+        target = sites(client)
         wheels = temporary.enter_context(locked_wheels(spec.needs, wheels_folder(spec, file), target=target))
         code = replace(code, wheels=wheels.lock)
     return _PreparedJob(

@@ -1,6 +1,7 @@
 """The answer to ``atoll status``."""
 
 import os
+import sys
 from collections.abc import Iterable, Iterator
 
 from aiohttp import web
@@ -54,6 +55,7 @@ class AdminStatus:
             tier=claims.tier,
             jurisdiction=folded(claims.jurisdiction),
             version=agent.__version__,
+            python="{}.{}".format(*sys.version_info),
             uptime_s=monotonic_s() - core.lifecycle.started_at,
             boot_epoch=site.swim.record.boot_epoch,
             needs_restart=core.reloading.needs_restart,

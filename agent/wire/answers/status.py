@@ -48,6 +48,8 @@ class SiteState(JsonObject):
     tier: str
     jurisdiction: str
     version: str
+    python: str = ""
+    """Such as ``3.14``. Sites of 0.5 and older do not say it."""
     uptime_s: float
     boot_epoch: int
     needs_restart: Sequence[str]

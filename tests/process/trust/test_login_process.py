@@ -203,6 +203,16 @@ def test_pushed_code_does_not_run_before_the_operator_approves_it(fleet, dana, t
     assert "QUIET" in dana.cli("infer", "dana-code", "text=quiet").stdout
 
 
+def test_a_compiled_package_is_fetched_for_the_python_of_the_sites(fleet, dana, tmp_path):
+    hub = fleet[0]
+    (tmp_path / "requirements.txt").write_text("mmh3\n")
+    (tmp_path / "model.py").write_text("import mmh3\n\ndef answer(text: str) -> int:\n    return mmh3.hash(text)\n")
+    pushed = dana.cli("model", "push", tmp_path, "--name", "dana-hash", "--sites", "hub", "--json")
+    hub.cli("code", "approve", json.loads(pushed.stdout)["digest"])
+    wait_for(lambda: hub.model("dana-hash", "1")["state"] == "ready", of=[hub])
+    assert "-156908512" in dana.cli("infer", "dana-hash", "text=foo").stdout
+
+
 def test_the_client_uses_the_current_login_and_keeps_its_connection(fleet, dana, monkeypatch):
     link = fleet[3]
     monkeypatch.setenv("ATOLL_CONTEXTS", dana.variables["ATOLL_CONTEXTS"])

@@ -17,7 +17,7 @@ def _prepare(push: Push) -> PreparedModel:
         )
     fitted = read_fitted(push.options.file)
     bundle = bundled(push.options.file, fitted)
-    target = sites(is_login=push.client.is_login)
+    target = sites(push.client)
     wheels = push.stack.enter_context(locked_wheels(bundle.needs, push.options.wheels, target=target))
     return PreparedModel(CODE, push.stack.enter_context(open_blobs(bundle, wheels, fitted)))
 

@@ -62,7 +62,7 @@ def _unwrap(options: PushOptions, stack: ExitStack) -> PushOptions:
 
 
 def _prepare(push: Push) -> PreparedModel:
-    library, target = table_library(push.options.file), sites(is_login=push.client.is_login)
+    library, target = table_library(push.options.file), sites(push.client)
     options = push.options
     prepare = partial(prepare_table, options, library, may_run_code=push.may_run_code, target=target)
 
