@@ -208,6 +208,8 @@ def confine(
         denied = {name: numbers for name, numbers in denied.items() if name != "socketpair"}
     if programs:
         denied = {name: numbers for name, numbers in denied.items() if name not in PROGRAM_CALLS} | dict(GROUP_CALLS)
+    else:  # ``ctypes.util.find_library`` would find gcc, and fail where it cannot write gcc's output
+        os.environ["PATH"] = os.devnull
     wanted = _rights(read, write, devices, programs)
     if hides_sockets and landlock_abi():
         _hide_beside_landlock(wanted, gaps)

@@ -214,6 +214,15 @@ def test_threads_start_and_are_confined_too(tmp_path: Path) -> None:
     assert confined(code, tmp_path) == "['refused']"
 
 
+def test_a_search_for_a_library_does_not_fail_where_nothing_can_be_written(tmp_path: Path) -> None:
+    """PyTorch's build for CUDA searches when it is imported."""
+    before = f"""
+        import ctypes.util, tempfile
+        os.environ["PATH"], tempfile.tempdir = {os.environ["PATH"]!r}, str(folder / "read")
+    """
+    assert confined("print(ctypes.util.find_library('dl'))", tmp_path, before=before) == "None"
+
+
 OF_HARDWARE = ("/sys/bus/pci/devices", "/sys/devices/system/memory/block_size_bytes")
 CUDA_INIT = [
     "open(f'/proc/self/task/{thread.native_id}/comm', 'w').write('cuda')",
