@@ -349,6 +349,7 @@ def runtime_paths() -> tuple[Path, ...]:
     installed = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")]
     installed += [p for p in sys.path if p.rstrip("/").endswith(("site-packages", "dist-packages"))]
     installed += [str(Path(sys.base_prefix, "lib")), str(PACKAGE_FOLDER)]
+    installed += filter(None, (sysconfig.get_config_var("TZPATH") or "").split(os.pathsep))  # conda's has its own zones
     return tuple(dict.fromkeys(Path(p) for p in (*installed, *_SYSTEM_READ)))
 
 
