@@ -95,6 +95,9 @@ class Parser(argparse.ArgumentParser):
         options = [action for action in self._actions if action.option_strings]
         return help_text.overview(self, verbs._get_subactions(), options)  # noqa: SLF001 - as above
 
+    def _check_help(self, action: argparse.Action) -> None:
+        """Check nothing: Python 3.14 would list the choices of each argument, which imports their packages."""
+
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if action.nargs == argparse.PARSER and value not in (action.choices or ()):
             self.error(help_text.unknown_verb(self.prog, value, list_commands()))

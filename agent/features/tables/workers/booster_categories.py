@@ -3,7 +3,7 @@
 import json
 import math
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
@@ -40,7 +40,8 @@ def _read_stored(column: TableColumn, stored: Mapping[str, Any]) -> Any:
     text = bytes(value % 256 for value in values)
     is_named = bool(text) and text.isascii()
     if text and not is_named:
-        names = _complete_names(text, stored["offsets"], column.stated or column.seen)
+        known, offsets = set(map(str, column.stated or column.seen)), stored["offsets"]
+        names = _split_by_bytes(text, offsets, known) or _complete_names(text, offsets, known)
         if names:
             return names
     if column.stated and not (is_named and column.has_categories):  # a few rows may lack some categories
@@ -58,13 +59,24 @@ def _read_stored(column: TableColumn, stored: Mapping[str, Any]) -> Any:
     return [text[start:end].decode() for start, end in pairwise(stored["offsets"])]
 
 
-def _complete_names(text: bytes, offsets: Sequence[int], known: Iterable[Any]) -> list[str]:
-    """XGBoost counts characters but saves as many bytes, so the last names lack their ends. Find those among ``known``.
+def _split_by_bytes(text: bytes, offsets: Sequence[int], known: set[str]) -> list[str]:
+    """Return the names if ``known`` shows that the offsets count bytes, as in XGBoost 3.4; the file does not say it."""
+    try:
+        names = [text[start:end].decode() for start, end in pairwise(offsets)]
+    except UnicodeDecodeError:
+        return []
+    letters = text.decode(errors="ignore")
+    by_characters = {letters[start:end] for start, end in pairwise(offsets)}
+    return names if len(known.intersection(names)) > len(known & by_characters) else []
+
+
+def _complete_names(text: bytes, offsets: Sequence[int], known: set[str]) -> list[str]:
+    """Find among ``known`` the ends of the last names: XGBoost 3.2 counts characters but saves as many bytes.
 
     Return nothing if one stays open.
     """
     letters = text.decode(errors="ignore")
-    unplaced = set(map(str, known))
+    unplaced = set(known)
     names = []
     for start, end in pairwise(offsets):
         name = letters[start:end]
