@@ -98,7 +98,8 @@ choose_python() {
   wanted=$(cat .python-version)
   for candidate in ${PYTHON:+"$PYTHON"} "python$wanted" /usr/bin/python3 python3.13 python3.12 python3.11 python3; do
     if has "$candidate" && is_usable "$candidate"; then
-      command -v "$candidate"
+      # Not a version manager's link: it is in a home directory, which the agent's user may not enter.
+      "$candidate" -c 'import os, sys; print(os.path.realpath(sys.executable))'
       return 0
     fi
     if [ -n "${PYTHON:-}" ]; then

@@ -15,6 +15,7 @@ case "$*" in
   "-m venv"*) mkdir -p .venv/bin; cp "$0" .venv/bin/python; cp "$0" .venv/bin/uv ;;
   *fetch_mnist*) mkdir -p .cache/mnist; touch .cache/mnist/SOURCE ;;
   *torch-backend* | *+cpu) exit 1 ;;
+  *realpath*) echo "$0" ;;
   *tomllib* | *Requirement*) exec "$REAL_PYTHON" "$@" ;;
   -u) echo 0 ;;
 esac

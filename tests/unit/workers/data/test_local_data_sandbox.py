@@ -23,6 +23,7 @@ READ_CONFINED = textwrap.dedent(
     """
     import json, os, sys
     from pathlib import Path
+    import psutil
     from agent.drivers.datasets.data_format_detection import paths_read
     from agent.logic.training.trainer_messages import LocalData
     from agent.workers.data.local_data import read_local_data
@@ -33,7 +34,8 @@ READ_CONFINED = textwrap.dedent(
             os.wait()
             continue
         os.environ["TMPDIR"] = str(work)
-        confine(read=paths_read(file), write=[work], memory_bytes={MEMORY_BYTES})
+        loaded = psutil.Process().memory_info().data  # it depends on the build of PyTorch
+        confine(read=paths_read(file), write=[work], memory_bytes=loaded + (80 << 20))
         try:
             tables = read_local_data(LocalData(str(file)), {"label": ["cat", "dog"]})
             told = [sum(table.count for table in tables), sorted(tables[0])]
@@ -41,7 +43,7 @@ READ_CONFINED = textwrap.dedent(
             told = [type(error).__name__, str(error)]
         print(json.dumps([file.name, *told]), flush=True)
         os._exit(0)
-""".replace("{MEMORY_BYTES}", str(300 << 20))
+"""
 )
 
 

@@ -1,5 +1,6 @@
-"""Real workers get files on which arro3 and calamine abort."""
+"""Real workers get files on which some versions of arro3 and calamine abort."""
 
+import re
 import signal
 import subprocess
 import sys
@@ -21,6 +22,7 @@ from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 pytestmark = pytest.mark.process
 
 SUMMARY = "the site's dataset cannot be read"
+DAMAGED = r"(?s)cannot read visits\.parquet.*(it is damaged|missing dictionary page)"
 
 
 @pytest.fixture
@@ -36,7 +38,7 @@ def damaged(tmp_path: Path) -> Path:
 @pytest.mark.usefixtures("forks")
 def test_doctor_names_a_damaged_parquet_file(damaged: Path) -> None:
     found = dataset_finding("visits", DatasetSection(path=damaged, code="approved"), damaged.parent)
-    assert found.evidence.startswith("cannot read visits.parquet: it is damaged")
+    assert re.match(DAMAGED, found.evidence)
     assert found.mend.startswith("write the Parquet file again")
 
 
@@ -45,7 +47,7 @@ async def test_a_trainer_refuses_a_damaged_parquet_file(damaged: Path, tmp_path:
     job = parse_job_file({"name": "a", "dataset": "d", "recipe": "mnist-2nn"}).job(identifier="a", committee=())
     trainers = Trainers(jobs_dir=tmp_path / "jobs")
     try:
-        with pytest.raises(AttemptFailed, match=r"(?s)visits\.parquet.*it is damaged") as raised:
+        with pytest.raises(AttemptFailed, match=DAMAGED) as raised:
             await trainers.count_new_rows(job, LocalData(str(damaged)), None)
     finally:
         await trainers.close()
@@ -59,6 +61,15 @@ async def test_statistics_refuse_a_sheet_with_a_cell_far_from_the_table(tmp_path
     failed = await read_sums(SumsRequest(LocalData(str(path)), ("*",), '{"dataset": "d"}', memory_bytes=2 << 30))
     assert "delete the cells far from the table" in failed.reason
     assert failed.summary == SUMMARY
+
+
+def test_an_abort_within_the_block_is_reported() -> None:
+    code = """if True:
+        from agent.workers.sandbox.library_aborts import *
+        report_aborts_with(lambda error: print(error.what, flush=True))
+        with abort_reported_as(AtollError("it is damaged")):
+            os.abort()"""
+    assert subprocess.run([sys.executable, "-c", code], capture_output=True, check=False).stdout == b"it is damaged\n"
 
 
 def test_an_abort_after_the_block_reaches_the_former_handler() -> None:

@@ -69,7 +69,6 @@ def test_rows_give_the_class_its_type_for_applications_streams_and_older_sites(m
         (lightgbm.LGBMRegressor(**LGB), NUMBERS.assign(ratio=ROWS.age / ROWS.visits), AMOUNT),
         (ensemble.HistGradientBoostingRegressor(max_iter=3), NUMBERS.assign(ratio=ROWS.age / ROWS.visits), AMOUNT),
         (linear_model.Ridge(), NUMBERS, AMOUNT + 1.7e9),
-        (make_pipeline(pre.PolynomialFeatures(), ensemble.RandomForestRegressor(2, random_state=0)), NUMBERS, AMOUNT),
         (make_pipeline(DictVectorizer(), linear_model.Ridge()), ROWS.to_dict("records"), AMOUNT),
         (make_pipeline(HashingVectorizer(n_features=8), linear_model.Ridge()), ROWS.city.rename("text"), AMOUNT),
         (
@@ -83,6 +82,13 @@ def test_the_library_serves_what_is_not_converted_even_without_rows(model, rows,
     served = push(model.fit(rows, target))
     assert (served.decision.runtime, served.trusted) == ("library", None)
     check_answers(served.ask(pd.DataFrame(rows)), ask_library(model, rows))
+
+
+def test_products_of_columns_before_trees_are_served_rightly():
+    """Whether their conversion is exact, and so what serves them, depends on the versions of the libraries."""
+    model = make_pipeline(pre.PolynomialFeatures(), ensemble.RandomForestRegressor(2, random_state=0))
+    values = [answer["value"] for answer in push(model.fit(NUMBERS, AMOUNT)).ask(NUMBERS)]
+    assert values == pytest.approx(model.predict(NUMBERS), rel=1e-6)
 
 
 def test_categories_that_do_not_fit_into_the_metadata_are_passed_on_as_texts():
