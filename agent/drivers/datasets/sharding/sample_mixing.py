@@ -23,6 +23,8 @@ SAMPLE_OVERHEAD_BYTES: Final = 128
 """What Python needs to hold and to sort a sample."""
 BUCKETS: Final = 64
 """Each is an open file. Three levels of them hold 32 TiB, and stay below the 256 open files that macOS allows."""
+_BUFFER_BYTES: Final = 8 << 10
+"""Of each bucket. Python 3.14's default would take 8 MiB for each level."""
 LARGE_FILES_FOLDER: Final = "/var/tmp"  # noqa: S108 - the files have no names
 """Unlike ``/tmp``, it is not kept in memory."""
 _HEADER: Final = struct.Struct("<Q")
@@ -103,7 +105,7 @@ class _Bucket:
         has_folder = os.access(LARGE_FILES_FOLDER, os.W_OK)
         self._folder = os.environ.get("TMPDIR") or (LARGE_FILES_FOLDER if has_folder else tempfile.gettempdir())
         with self._explaining_errors():
-            self._file: IO[bytes] = tempfile.TemporaryFile(dir=self._folder)  # noqa: SIM115 - see ``close``
+            self._file: IO[bytes] = tempfile.TemporaryFile(buffering=_BUFFER_BYTES, dir=self._folder)  # noqa: SIM115 - see ``close``
 
     def write(self, piece: bytes) -> None:
         with self._explaining_errors():
