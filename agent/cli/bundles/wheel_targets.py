@@ -1,9 +1,10 @@
 """The kind of machine for which wheels are fetched.
 
-At a site, the others are taken to be like it. A laptop says nothing about them, so there the wheels are those for
-x86-64, with the Python of the site that it has logged in to.
+All sites are taken to have the Python of the one that the command talks to. At a site, they are also taken to have its
+processor. A laptop says nothing about that, so there the wheels are those for x86-64.
 """
 
+import platform
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -45,24 +46,28 @@ def this_machine() -> WheelTarget:
 
 def sites(client: AdminClient | None = None) -> WheelTarget:
     """Return what sites are taken to be."""
-    if client is not None and client.is_login:
-        return packaged_site(read_status(client).python or PYTHON)
-    return this_machine() if IS_LINUX else packaged_site()
+    version = "" if client is None else read_status(client).python
+    if not IS_LINUX or (client is not None and client.is_login):
+        return packaged_site(version or PYTHON)
+    if version in ("", "{}.{}".format(*sys.version_info)):
+        return this_machine()
+    return packaged_site(version, platform.machine())  # as in a notebook beside a site from the Debian package
 
 
-def packaged_site(version: str = PYTHON) -> WheelTarget:
-    """Return a site from the Debian package for x86-64, or one like it with another version of Python."""
+def packaged_site(version: str = PYTHON, machine: str = "x86_64") -> WheelTarget:
+    """Return a site from the Debian package, or one like it with another version of Python."""
     names = (*(f"manylinux_2_{minor}" for minor in GLIBC_MINORS), *_OLD_NAMES)
-    platforms = [f"{name}_x86_64" for name in names]
+    platforms = [f"{name}_{machine}" for name in names]
     numbers, abi = tuple(map(int, version.split("."))), f"cp{version.replace('.', '')}"
     tags = (*cpython_tags(numbers, [abi], platforms), *compatible_tags(numbers, abi, platforms))
     markers = {
         "os_name": "posix",
         "sys_platform": "linux",
         "platform_system": "Linux",
-        "platform_machine": "x86_64",
+        "platform_machine": machine,
         "python_version": version,
         "python_full_version": f"{version}.0",
     }
     options = (f"--python-version={version}", "--implementation=cp", *(f"--platform={name}" for name in platforms))
-    return WheelTarget(frozenset(tags), markers, options, f"the sites' Python {version} on Linux x86-64")
+    name = f"the sites' Python {version} on Linux {machine.replace('_', '-')}"
+    return WheelTarget(frozenset(tags), markers, options, name)

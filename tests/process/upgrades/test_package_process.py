@@ -34,7 +34,6 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import OneHotEncoder
 
 from agent.cli.bundles.wheel_locking import cache_folder, locked_wheels
-from agent.client import Client
 from agent.drivers.system.installed_packages import version_of
 from agent.features.tables.workers.skops_import import import_skops
 from agent.foundation.errors import AtollError
@@ -319,13 +318,37 @@ def check_served(system: System, name: str, model, rows) -> None:
     check_answers(json.loads(told.body), ask_library(model, rows))
 
 
+NOTEBOOK = f"""
+import sys
+import pandas as pd
+from lightgbm import LGBMRegressor
+from sklearn.compose import make_column_transformer
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import OneHotEncoder
+from agent.client import Client
+
+{inspect.getsource(fit_pipeline)}
+model, rows = fit_pipeline()
+client = Client(socket=sys.argv[1], key=sys.argv[2])
+client.push(model, "risk", rows=rows, runtime="library", sites=["shop-7"], no_check=True, timeout=300)
+"""
+
+
+def push_from_a_notebook(system: System, folder: Path) -> None:
+    """It has this checkout's Python, but the newest scikit-learn that also exists for the sites' Python."""
+    (pin,) = re.findall(r"(scikit-learn==\S+); python_version <", (ROOT / "constraints.txt").read_text())
+    options = ("--quiet", "--no-deps", f"--python={sys.executable}", f"--target={folder}")
+    subprocess.run([sys.executable, "-m", "uv", "pip", "install", *options, pin], check=True)
+    paths = (system.root / "run/atoll/agent.sock", system.root / "var/lib/atoll/identity/admin.key")
+    subprocess.run([sys.executable, "-c", NOTEBOOK, *paths], env=os.environ | {"PYTHONPATH": str(folder)}, check=True)
+
+
 @pytest.mark.filterwarnings("ignore:X does not have valid feature names")
-def test_a_site_serves_scikit_learn_and_lightgbm_from_the_packages_that_a_model_brings(systems):
+def test_a_site_serves_scikit_learn_and_lightgbm_from_the_packages_that_a_model_brings(systems, tmp_path):
     berlin, shop = systems
     assert not [*shop.root.glob("usr/lib/*/libgomp*")], "LightGBM has to get it from the package"
     model, rows = fit_pipeline()
-    client = Client(socket=berlin.root / "run/atoll/agent.sock", key=berlin.root / "var/lib/atoll/identity/admin.key")
-    client.push(model, "risk", rows=rows, runtime="library", sites=["shop-7"], no_check=True, timeout=300)
+    push_from_a_notebook(berlin, tmp_path)
 
     def find_state():
         return next(row for row in shop.admin.get("/1/status")["models"] if row["name"] == "risk")

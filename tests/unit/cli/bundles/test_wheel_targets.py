@@ -1,5 +1,7 @@
 """For which machines wheels are fetched."""
 
+import platform
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -16,3 +18,11 @@ def test_a_linux_laptop_with_another_python_fetches_wheels_for_the_site_of_its_l
     over_login = wheel_targets.sites(SimpleNamespace(is_login=True, get=lambda _: status)).tags
     assert Tag(wanted, wanted, "manylinux_2_28_x86_64") in over_login
     assert own not in over_login
+
+
+def test_a_notebook_at_a_site_fetches_wheels_for_that_sites_python():
+    def find_target(**status):
+        return wheel_targets.sites(SimpleNamespace(is_login=False, get=lambda _: status))
+
+    assert find_target() == find_target(python="{}.{}".format(*sys.version_info)) == wheel_targets.this_machine()
+    assert Tag("cp310", "cp310", f"manylinux_2_28_{platform.machine()}") in find_target(python="3.10").tags
