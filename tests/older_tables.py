@@ -1,12 +1,12 @@
-"""Two older sets of the libraries for tables."""
+"""Two older sets of the libraries for tables. They have no builds for the checkout's Python."""
 
 import os
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
 from tests.debian_programs import CACHE, ROOT
+from tests.packaged_python import packaged_python
 
 VERSIONS = {
     "older": {"scikit-learn": "1.6.1", "xgboost-cpu": "3.0.5", "lightgbm": "4.5.0", "catboost": "1.2.8"},
@@ -22,7 +22,7 @@ def install(age):
     if not folder.is_dir():
         needs = [f"{name}=={version}" for name, version in VERSIONS[age].items()]
         unfinished = tempfile.mkdtemp(dir=CACHE)
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-compile"]
+        pip = [packaged_python(), "-m", "pip", "install", "--quiet", "--no-deps", "--no-compile"]
         subprocess.run([*pip, "--target", unfinished, *needs, *BESIDE[age]], check=True)
         Path(unfinished).rename(folder)
     return folder
@@ -31,5 +31,5 @@ def install(age):
 def run_with(age, *arguments):
     """Run Python with this set in the place of the installed libraries."""
     environment = os.environ | {"PYTHONPATH": str(install(age)), "OMP_NUM_THREADS": "1"}
-    command = [sys.executable, "-W", "ignore", "-m", *map(str, arguments)]
+    command = [packaged_python(), "-W", "ignore", "-m", *map(str, arguments)]
     return subprocess.run(command, cwd=ROOT, env=environment, check=True, stdout=subprocess.PIPE, text=True).stdout

@@ -7,7 +7,7 @@ ROOT = Path(__file__).resolve().parents[2]
 INDEX = ROOT / "docs/operate/index.md"
 LISTED = re.compile(r"\]\((.*?)\)")
 INLINE = re.compile(r"`((?:apt|atoll|install|journalctl|rm|systemctl) [^`]+)`")
-ELSEWHERE = ("python3 -m venv", "/opt/atoll/bin/pip", "install -D -m 644 systemd/", "systemd-sysusers", "ln -s /opt")
+ELSEWHERE = ("python3.14 -m venv", "/opt/atoll/bin/pip", "install -D -m 644 systemd/", "systemd-sysusers", "ln -s /opt")
 """Beginnings of the steps of an installation by hand, which needs a package registry."""
 
 

@@ -1,17 +1,17 @@
 """Sites that run a released commit, taken from the git history, until they are upgraded to this checkout."""
 
-import compileall
 import fcntl
 import io
 import shutil
 import subprocess
-import sys
 import tarfile
 from pathlib import Path
 from typing import Self
 
 from daemon_cluster import CLI_S_MAX, PASSPHRASE, ROOT
 from nat_networks import NetworkSite
+
+from tests.packaged_python import packaged_python
 
 RELEASED = "3a624c4e"
 """The last release in which every site had to be able to call every other."""
@@ -25,12 +25,12 @@ def released_program(folder: Path, commit: str = RELEASED) -> tuple[str, ...]:
     shutil.copytree(_compiled(commit), folder, dirs_exist_ok=True)
     place = ("-C", str(folder)) if commit == FIRST_RELEASED else ()  # its children start without -P
     variables = (f"PYTHONPATH={folder}", "PYTHONDONTWRITEBYTECODE=")
-    return "env", *place, *variables, sys.executable, "-P", "-m", "agent"
+    return "env", *place, *variables, packaged_python(), "-P", "-m", "agent"
 
 
 def _compiled(commit: str) -> Path:
     """Return a folder with the release and its bytecode, made once: each site would compile it for seconds."""
-    folder = ROOT / ".cache" / f"release-{commit}-{sys.implementation.cache_tag}"
+    folder = ROOT / ".cache" / f"release-{commit}"
     folder.parent.mkdir(exist_ok=True)
     with (folder.parent / "release.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # another test process may make it, too
@@ -40,7 +40,7 @@ def _compiled(commit: str) -> Path:
             assert done.returncode == 0, f"this test needs the git history: {done.stderr.decode()}"
             with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
                 archive.extractall(folder)
-            assert compileall.compile_dir(folder / "agent", quiet=1)
+            subprocess.run([packaged_python(), "-m", "compileall", "-q", folder / "agent"], check=True)
             (folder / "complete").touch()
     return folder
 

@@ -346,7 +346,7 @@ def test_the_official_client_gets_calls_by_their_schema_and_several_answers(site
 @pytest.fixture
 def sites_with_extensions() -> Iterator[list[Daemon]]:
     def use_packaged_python(site: Daemon) -> None:
-        site.program = (str(packaged_python()), "-m", "agent")
+        site.program = (packaged_python(), "-m", "agent")
 
     with that_met({"rome": "IT"}, use_packaged_python) as sites:
         yield sites

@@ -16,7 +16,7 @@ import pytest
 import skops.io
 import tritonclient.grpc
 import xgboost
-from daemon_cluster import that_met, wait_for
+from daemon_cluster import ROOT, that_met, wait_for
 from page_deployment import deploy
 from sklearn.ensemble import IsolationForest, RandomForestClassifier
 
@@ -27,6 +27,7 @@ from agent.wire.model_kinds import LIBRARY
 from tests.drawn_pipelines import draw
 from tests.effort import only_first
 from tests.older_tables import PACKAGES, VERSIONS, run_with
+from tests.packaged_python import packaged_python
 from tests.served_tables import ask_library, check_answers, list_records
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900), pytest.mark.filterwarnings("ignore")]
@@ -186,12 +187,24 @@ def test_the_web_ui_deploys_a_model_with_its_wheels_and_approves_nothing(sites, 
     assert not code["approved_at"]
 
 
+@pytest.fixture(scope="module")
+def packaged_sites():
+    """They have a Python for which the older libraries have builds."""
+
+    def prepare(site):
+        site.configure(ONE_PROCESS)
+        site.program = (packaged_python(), "-m", "agent")
+
+    with that_met({"rome": "IT", "lyon": "FR"}, prepare) as both:
+        yield both
+
+
 @pytest.mark.parametrize(
     ("age", "library"), only_first(1, [(age, name) for age in ("oldest", "older") for name in PACKAGES])
 )
-def test_a_file_of_an_older_version_answers_as_that_version_did(sites, age, library):
-    berlin = sites[0]
-    folder = berlin.folder / age
+def test_a_file_of_an_older_version_answers_as_that_version_did(packaged_sites, age, library):
+    rome = packaged_sites[0]
+    folder = rome.folder / age
     if not folder.exists():
         folder.mkdir()
         run_with(age, "tests.drawn_outcomes", "save", folder)
@@ -202,13 +215,14 @@ def test_a_file_of_an_older_version_answers_as_that_version_did(sites, age, libr
         options += ["--saved-with", saved_with]
     if (age, library) == ("oldest", "sklearn"):
         options += ["--runtime", "library", "--everywhere"]
-    pushed = push_file(berlin, folder / f"{library}.model", f"{age}-{library}", *options)
-    assert saved_with in pushed["packages"]
-    check_answers(ask(berlin, f"{age}-{library}", unseen["records"]), unseen["expected"])
+    options += ["--name", f"{age}-{library}", "--timeout", "600", "--config", rome.config, "--json"]
+    printed = subprocess.check_output([*rome.program, "model", "push", folder / f"{library}.model", *options], cwd=ROOT)
+    assert saved_with in json.loads(printed)["packages"]
+    check_answers(ask(rome, f"{age}-{library}", unseen["records"]), unseen["expected"])
 
 
-def test_brought_packages_need_approval(sites):
-    assert "packages of its library are not approved" in find_state(sites[1], "oldest-sklearn")["reason"]
+def test_brought_packages_need_approval(packaged_sites):
+    assert "packages of its library are not approved" in find_state(packaged_sites[1], "oldest-sklearn")["reason"]
 
 
 def test_a_site_that_allows_no_code_stops_serving_and_says_why(sites):
