@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, Self
 
+from agent.drivers.network.harmless_exceptions import is_abandoned_failure
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.cpu_starvation import Slowdown
@@ -165,6 +166,9 @@ class Lifecycle:
         error = context.get("exception")
         if isinstance(error, (ConnectionError, TimeoutError, asyncio.CancelledError)):
             _log.debug("a connection ended: %s", context.get("message"))
+            return
+        if is_abandoned_failure(context):
+            _log.debug("a task that nobody waits for has failed: %r", error)
             return
         if isinstance(error, StoreFault):
             _log.critical("%s; the agent ends, because what is on disk is unknown", error)

@@ -6,6 +6,9 @@ then writes to the closed transport and logs that as a fatal error with a traceb
 
 A stopping aiohttp server waits a while for each open request. If the request ends in the same turn of the loop as that
 wait, aiohttp sends the answer, and then fails to wake the waiter that it has just cancelled.
+
+Python 3.14 reports the failure of a shielded task whose waiter was cancelled, such as a call that has timed out and is
+then refused. Earlier versions drop it.
 """
 
 import asyncio
@@ -25,6 +28,11 @@ def is_closed_connection(error: BaseException | None) -> bool:
     return isinstance(error, RuntimeError) and _CLOSED in str(error)
 
 
+def is_abandoned_failure(context: dict[str, Any]) -> bool:
+    """Whether the loop reports the failure of a shielded task, for which its caller has stopped waiting."""
+    return str(context.get("message")).endswith("exception in shielded future")
+
+
 def handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Handle the loop's exceptions: log the harmless ones at debug level, all others as asyncio does."""
     error = context.get("exception")
@@ -32,6 +40,8 @@ def handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -
         _log.debug("a connection was closed before all that came over it was read: %s", error)
     elif isinstance(error, ConnectionError) and context.get("message") == _UNREAD:
         _log.debug("a connection that nobody waits for has ended: %r", error)
+    elif is_abandoned_failure(context):
+        _log.debug("a task that nobody waits for has failed: %r", error)
     else:
         loop.default_exception_handler(context)
 

@@ -55,6 +55,16 @@ async def test_a_defect_in_a_callback_stops_the_site_with_code_1() -> None:
     assert lifecycle.exit_code == 1
 
 
+async def test_a_shielded_call_that_fails_after_its_timeout_does_not_stop_the_site() -> None:
+    async with Lifecycle() as lifecycle:
+        call = asyncio.get_running_loop().create_future()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(asyncio.shield(call), 0.01)
+        call.set_exception(OSError("no route to host"))
+        await asyncio.sleep(0.01)
+    assert lifecycle.exit_code == 0
+
+
 async def test_systemd_is_not_told_of_a_restart_and_a_stop_overrides_it(monkeypatch) -> None:
     sent = []
     monkeypatch.setattr(Notifier, "_send", lambda _, *fields: sent.extend(fields))
