@@ -125,6 +125,13 @@ int cublasCreate_v2(void **handle) { *handle = &started; return free_bytes() < H
 const char *cublasGetStatusString(int status) { return "the resource allocation failed"; }
 int cuGetErrorName(int error, const char **name) { *name = "CUDA_ERROR"; return 0; }
 int cuDevicePrimaryCtxRetain(void **context, int device) { return free_bytes() < HANDLE_BYTES ? OUT_OF_MEMORY : 0; }
+int cuDevicePrimaryCtxRelease_v2(int device) { return 0; }
+int cuCtxSetCurrent(void *context) { return 0; }
+int cuCtxPushCurrent_v2(void *context) { return 0; }
+int cuCtxPopCurrent_v2(void **context) { return 0; }
+int cuGetErrorString(int error, const char **text) { *text = cudaGetErrorString(error); return 0; }
+int cuMemGetInfo_v2(size_t *unused, size_t *total) { return cudaMemGetInfo(unused, total); }
+int cuDeviceTotalMem_v2(size_t *total, int device) { *total = (long)MIB << 20; return 0; }
 
 int cublasSgemm_v2(void *handle, int turn_a, int turn_b, int m, int n, int k, const float *alpha, const float *a,
                    int step_a, const float *b, int step_b, const float *beta, float *c, int step_c) {

@@ -9,6 +9,8 @@ import subprocess
 from importlib.util import find_spec
 from pathlib import Path
 
+from tests.packaged_python import packaged_python
+
 SOURCE = Path(__file__).with_suffix(".c")
 POISON = -13
 LIBRARIES = ("libcudart.so.13", "libcublas.so.13", "libcublasLt.so.13", "libcurand.so.10")
@@ -71,6 +73,11 @@ def build_cuda(folder: Path, **behaviour: object) -> Path:
         source = "".join(f"long {name}() {{ return 0; }}\n" for name in (*idle, "stand_in"))
         compile_c(source, driver.with_name(library), "-Wl,--default-symver")
     return driver.parent
+
+
+def atoll_for_cuda() -> tuple[str, ...]:
+    """Return the command for a site over the stand-ins. Its PyTorch is for the CPU, and brings no library of NVIDIA."""
+    return packaged_python(), "-m", "agent"
 
 
 def build_cores(folder: Path, cores: int) -> Path:

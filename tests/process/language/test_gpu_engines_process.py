@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import psutil
 import pytest
-from daemon_cluster import ATOLL, found, running, scratch, wait_for
+from daemon_cluster import found, running, scratch, wait_for
 
 from agent.workers.runtime.request_state import SILENCE_S
-from tests.stand_in_cuda import build_cuda
+from tests.stand_in_cuda import atoll_for_cuda, build_cuda
 from tests.stand_in_engine import CORE, STUCK_RANK, install_stand_in
 from tests.unit.features.model_servers.peft_folders import save_adapter, save_folder
 
@@ -40,7 +40,7 @@ def site():
         ]
         site = found(folder, "rack", extra='[hardware]\nprofile = "generic-nvidia"\n' + "".join(sections))
         variables = f"LD_LIBRARY_PATH={build_cuda(folder, mib=24_000)}", "CUDA_VISIBLE_DEVICES=GPU-0,GPU-1,GPU-2"
-        site.program = ("env", *variables, *ATOLL)
+        site.program = ("env", *variables, *atoll_for_cuda())
         with running(site):
             site.start().wait_ready(200)
             yield site

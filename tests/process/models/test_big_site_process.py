@@ -8,11 +8,11 @@ import httpx
 import numpy as np
 import onnx
 import pytest
-from daemon_cluster import ATOLL, found, running, scratch, submit_job, wait_for, write_digits
+from daemon_cluster import found, running, scratch, submit_job, wait_for, write_digits
 from onnx import TensorProto, helper, numpy_helper
 from serving_site import save_model
 
-from tests.stand_in_cuda import POISON, build_cores, build_cuda
+from tests.stand_in_cuda import POISON, atoll_for_cuda, build_cores, build_cuda
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -33,7 +33,7 @@ def big_site(gpus, settings="", *, is_late=False, **cuda):
         if is_late:
             (folder / "cuda/late").touch()
         site.driver = folder / "cuda"
-        site.program, site.client = ("env", *variables, *ATOLL), client
+        site.program, site.client = ("env", *variables, *atoll_for_cuda()), client
         with running(site):
             site.start().wait_ready(200)
             wait_for(lambda: all(worker["is_up"] for worker in workers(site)), 200, "all workers", [site])

@@ -14,15 +14,15 @@ from typing import Any
 
 import numpy as np
 import pytest
-from daemon_cluster import ATOLL, Daemon, found, running, scratch, wait_for
+from daemon_cluster import ROOT, Daemon, found, running, scratch, wait_for
 from onnx import TensorProto, helper, numpy_helper
 from serving_site import save_model, times_model
 
-from agent.cli.doctor import machine
 from agent.wire.worker_settings import DeviceSettings
 from agent.workers.sandbox.device_opening import rehearse
 from tests.llama_cpp_programs import program
-from tests.stand_in_cuda import build_cuda, compile_c, needed_functions
+from tests.packaged_python import packaged_python
+from tests.stand_in_cuda import atoll_for_cuda, build_cuda, compile_c, needed_functions
 from tests.unit.workers.tiny_gguf_models import generator
 
 pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.timeout(900)]
@@ -35,7 +35,7 @@ CUDA, CPU = "CUDAExecutionProvider", "CPUExecutionProvider"
 def site_with(libraries: Path, settings: str) -> Iterator[Daemon]:
     with scratch() as folder:
         site = found(folder, "berlin", extra=settings)
-        site.program = ("env", f"LD_LIBRARY_PATH={libraries}", *ATOLL)
+        site.program = ("env", f"LD_LIBRARY_PATH={libraries}", *atoll_for_cuda())
         with running(site):
             yield site.start().wait_ready(200)
 
@@ -116,9 +116,10 @@ def test_a_site_that_demands_the_gpu_refuses_the_model(tmp_path: Path) -> None:
 
 def test_the_doctor_names_what_the_sandbox_refuses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LD_LIBRARY_PATH", str(build_cuda(tmp_path, needs_socket=True)))
-    finding = machine._cuda_in_sandbox()
-    assert not finding.ok
-    assert "the system call socket" in finding.evidence
+    code = "from agent.cli.doctor import machine; found = machine._cuda_in_sandbox(); print(found.ok, found.evidence)"
+    printed = subprocess.check_output([packaged_python(), "-c", code], cwd=ROOT, text=True)
+    assert printed.startswith("False")
+    assert "the system call socket" in printed
 
 
 @pytest.fixture

@@ -23,6 +23,7 @@ from agent.wire.worker_messages import (
     WorkerReady,
 )
 from agent.wire.worker_settings import DeviceSettings, EngineSettings, LanguageSettings, OnnxSettings
+from tests.packaged_python import packaged_python
 from tests.stand_in_cuda import build_cuda, compile_c
 from tests.unit.workers.tiny_gguf_models import generator
 
@@ -125,7 +126,7 @@ def started(kind, gpu):
     environment = bare_environment()
     environment["PYTHONPATH"] = os.pathsep.join(filter(None, (str(gpu), environment.get("PYTHONPATH"))))
     ours, theirs = pair()
-    command = module_command(find_worker(kind), "--channel-fd", str(theirs.fileno()))
+    command = module_command(find_worker(kind), "--channel-fd", str(theirs.fileno()), python=packaged_python())
     with ExitStack() as stack:
         with theirs:
             worker = stack.enter_context(subprocess.Popen(command, pass_fds=[theirs.fileno()], env=environment))

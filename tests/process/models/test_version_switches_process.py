@@ -8,9 +8,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from daemon_cluster import ATOLL, Daemon, that_met, wait_for
+from daemon_cluster import Daemon, that_met, wait_for
 
-from tests.stand_in_cuda import build_cuda
+from tests.stand_in_cuda import atoll_for_cuda, build_cuda
 from tests.stand_in_engine import install_stand_in
 from tests.unit.features.model_servers.peft_folders import save_folder
 
@@ -70,7 +70,7 @@ def wait_for_version(sites: list[Daemon], version: str) -> None:
 def test_sites_take_turns_and_a_site_that_is_alone_says_when_to_ask_again(tmp_path: Path) -> None:
     def settings(site: Daemon) -> None:
         libraries = build_cuda(tmp_path / site.name, mib=8192)
-        site.program = ("env", f"LD_LIBRARY_PATH={libraries}", "CUDA_VISIBLE_DEVICES=0", *ATOLL)
+        site.program = ("env", f"LD_LIBRARY_PATH={libraries}", "CUDA_VISIBLE_DEVICES=0", *atoll_for_cuda())
         site.configure(SETTINGS.format(install_stand_in(tmp_path / "engine", "vllm")))
 
     folder = save_folder(tmp_path / "chat")

@@ -6,6 +6,7 @@
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <semaphore.h>
 #include <stdint.h>
 #include <sys/mman.h>
 #include <sys/time.h>
@@ -40,4 +41,11 @@ time_t time(time_t *result) {
     struct timespec now;
     clock_gettime(CLOCK_REALTIME, &now);
     return result ? (*result = now.tv_sec) : now.tv_sec;
+}
+
+/* Pythons that were built with old headers, such as conda-forge's, time their locks by the wall clock. */
+int sem_timedwait(sem_t *semaphore, const struct timespec *deadline) {
+    struct timespec unshifted = *deadline;
+    if (offset_s != MAP_FAILED) unshifted.tv_sec -= *offset_s;
+    return sem_clockwait(semaphore, CLOCK_REALTIME, &unshifted);
 }
