@@ -126,6 +126,7 @@ const char *cublasGetStatusString(int status) { return "the resource allocation 
 int cuGetErrorName(int error, const char **name) { *name = "CUDA_ERROR"; return 0; }
 int cuDevicePrimaryCtxRetain(void **context, int device) { return free_bytes() < HANDLE_BYTES ? OUT_OF_MEMORY : 0; }
 int cuDevicePrimaryCtxRelease_v2(int device) { return 0; }
+int cuCtxGetCurrent(void **context) { *context = &started; return 0; }
 int cuCtxSetCurrent(void *context) { return 0; }
 int cuCtxPushCurrent_v2(void *context) { return 0; }
 int cuCtxPopCurrent_v2(void **context) { return 0; }
