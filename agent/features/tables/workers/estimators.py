@@ -6,7 +6,9 @@ from typing import Any, Final
 
 import numpy as np
 from onnx import TensorProto
+from packaging.version import Version
 from scipy.sparse import issparse
+from sklearn import __version__ as sklearn_version
 from sklearn import ensemble
 from sklearn.base import is_classifier, is_regressor
 from sklearn.calibration import CalibratedClassifierCV
@@ -22,6 +24,8 @@ from agent.features.tables.workers.model_parts import THRESHOLDS, is_kind, steps
 from agent.features.tables.workers.preprocessing import applied, by_skl2onnx, run_steps, transformed
 from agent.foundation.errors import UsageError
 
+_CALIBRATES_LOGITS: Final = Version(sklearn_version).release >= (1, 10)
+"""Earlier versions prefer a decision function, and give probabilities to the sigmoid as they are."""
 _FORESTS: Final = (
     BaseDecisionTree,
     ensemble.RandomForestClassifier,
@@ -80,8 +84,9 @@ def _of_wrapper(graph: Graph, table: Table, model: Any, example: Callable[[], An
         folds = []
         for fold in model.calibrated_classifiers_:
             *steps, last = steps_of(fold.estimator)
-            if not hasattr(last, "decision_function"):
+            if not hasattr(last, "decision_function") or (_CALIBRATES_LOGITS and hasattr(last, "predict_proba")):
                 scores = inner(fold.estimator)
+                scores = _logits(graph, scores) if _CALIBRATES_LOGITS and model.method == "sigmoid" else scores
             elif hasattr(last, "coef_") and not isinstance(last, SVC | NuSVC):
                 scores = graph.add(
                     "MatMul", transformed(graph, table, steps).read(), np.atleast_2d(last.coef_).T.astype(float)
@@ -92,6 +97,12 @@ def _of_wrapper(graph: Graph, table: Table, model: Any, example: Callable[[], An
             folds.append(_calibrated(graph, scores, fold.calibrators))
         return Scores(_mean(graph, folds, [1] * len(folds)), is_classifier=True)
     return None
+
+
+def _logits(graph: Graph, probabilities: str) -> str:
+    margin = float(np.finfo(float).eps)
+    clipped = graph.add("Clip", probabilities, margin, 1 - margin)
+    return graph.add("Log", graph.add("Div", clipped, graph.add("Sub", 1.0, clipped)))
 
 
 def _mean(graph: Graph, tensors: list[str], weights: list[float]) -> str:
