@@ -25,6 +25,7 @@ from agent.daemon.core.site_names import living_names
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.jobs.code_approval import AdminCode, checked_digest
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.shielding import shield
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import ID_BYTES, Digest
@@ -109,7 +110,7 @@ class AdminReviews:
         if self._asking is None or (is_old and self._asking.done()):
             self._asked_at = monotonic_s()
             self._asking = asyncio.create_task(self._ask_all(), name="sites that wait for code")
-        found = await asyncio.shield(self._asking)
+        found = await shield(self._asking)
         found.add(self._site.identity.claims.name, _checked(await self.answer({}, "")))
         return found
 

@@ -15,6 +15,7 @@ from agent.daemon.core.site_names import living_names
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES, RecentModelRequests
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.shielding import shield
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.site.site import Site
@@ -78,7 +79,7 @@ class ClusterModelRequests:
         if key not in self._kept:
             asking = asyncio.create_task(self._ask_all(model, sites), name="figures of the models")
             self._kept[key] = now, asking
-        return await asyncio.shield(self._kept[key][1])
+        return await shield(self._kept[key][1])
 
     async def _ask_all(self, model: str, sites: Collection[str] | None) -> FleetAnswers[dict[str, RequestMetrics]]:
         names = [self._site.identity.claims.name, *sort_for_sample(living_names(self._site))]

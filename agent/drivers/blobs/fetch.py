@@ -12,6 +12,7 @@ from agent.drivers.blobs.fetch_progress import FetchProgress, LocalStep, Progres
 from agent.drivers.blobs.source_reader import SIGN_OF_LIFE_S, SILENCE_S, Destination, SourceReader
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.link_timeouts import SlowestLink, link_timeout, progress_timeout
+from agent.drivers.system.shielding import shield
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, short
 from agent.foundation.randomness import Rng
@@ -144,7 +145,7 @@ class BlobFetch:
         assert self._task is not None, "start comes first"
         self._waiting += 1
         try:
-            await asyncio.shield(self._task)
+            await shield(self._task)
         finally:
             self._waiting -= 1
             if not self._waiting and not self._task.done():

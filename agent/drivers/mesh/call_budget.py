@@ -18,6 +18,7 @@ import aiohttp
 from agent.drivers.network import tcp_connect
 from agent.drivers.network.connection_pool import BEFORE_SENDING, PooledConnection, SitePool
 from agent.drivers.system.link_timeouts import link_timeout
+from agent.drivers.system.shielding import shield
 
 if TYPE_CHECKING:
     from aiohttp.client_reqrep import ClientRequest
@@ -94,7 +95,7 @@ class LateRequests:
         async with limit(timeout_s, round_trip_s):
             task = asyncio.create_task(guarded())
             try:
-                return await asyncio.shield(task)
+                return await shield(task)
             finally:
                 is_wanted = False
                 if not task.done():

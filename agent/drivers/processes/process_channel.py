@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Self
 
 from agent.drivers.processes.blocking_channel import Frame, FrameAssembler, ancillary, closed_error, header
+from agent.drivers.system.shielding import shield
 from agent.foundation.errors import Busy, Malformed, Unreachable
 
 LATER_S = 0.05
@@ -74,7 +75,7 @@ class Channel:
         """
         self.post(data, descriptors)
         if self._outgoing:
-            await asyncio.shield(self._outgoing[-1].done)
+            await shield(self._outgoing[-1].done)
 
     def post(self, data: bytes, descriptors: Sequence[int] = ()) -> None:
         """Queue a frame, without waiting until it is sent; errors as for ``send``."""

@@ -21,6 +21,7 @@ from agent.drivers.system.file_descriptors import wait_for_pipes
 from agent.drivers.system.linux_calls import memfd_create
 from agent.drivers.system.platforms import IS_LINUX, IS_WINDOWS, KILLED
 from agent.drivers.system.python_command import without_python_settings
+from agent.drivers.system.shielding import shield
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.hang_criteria import PATIENCE_MAX
 
@@ -82,7 +83,7 @@ async def run_process_async(command: Sequence[str], limit_s: float, **options: A
     thread, finished = ThreadPoolExecutor(1), None
     try:
         finished = asyncio.get_running_loop().run_in_executor(thread, _finish, process, limit_s, None)
-        return await asyncio.shield(finished)
+        return await shield(finished)
     finally:
         _kill(process)
         thread.shutdown(wait=False)

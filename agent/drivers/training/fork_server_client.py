@@ -16,6 +16,7 @@ from typing import Any, Literal, TypeVar
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.linux_calls import pidfd_open, pidfd_send_signal
 from agent.drivers.system.platforms import KILLED
+from agent.drivers.system.shielding import shield
 from agent.drivers.training.worker_process import WorkerProcess, channel_and_log
 from agent.logic.training.aggregation_messages import FROM_AGGREGATION, TO_AGGREGATION
 from agent.logic.training.privacy_filter_messages import FROM_GATE, TO_GATE
@@ -66,7 +67,7 @@ class ForkedChild:
         """As ``agent.drivers.training.worker_process.Child``; it also completes if the caller is cancelled."""
         if self._ending is None:
             self._ending = self._owner.spawn(self._ended(patience_s))
-        return await asyncio.shield(self._ending)
+        return await shield(self._ending)
 
     async def _ended(self, patience_s: float) -> int:
         try:
@@ -122,7 +123,7 @@ class ForkedChild:
         """Ask for its exit status; None: still running. If the fork server has ended, the child was killed with it."""
         asking = self._owner.spawn(self._owner.ask(self._fork_server, ReapRequest(self.pid)))
         try:
-            reply = await asyncio.shield(asking)
+            reply = await shield(asking)
         except AttemptFailed:
             return KILLED
         return reply.status
@@ -234,7 +235,7 @@ class ForkServerClient:
         try:
             forking = self.spawn(self._forked(request, log))
             try:
-                worker = await asyncio.shield(forking)
+                worker = await shield(forking)
             except asyncio.CancelledError:
                 forking.add_done_callback(self._end_unwanted)
                 raise

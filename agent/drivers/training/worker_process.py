@@ -21,6 +21,7 @@ from agent.drivers.processes.oom_kills import kills
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.python_command import SOURCE_ROOT
+from agent.drivers.system.shielding import shield
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.hang_criteria import Liveness
 from agent.foundation.state_machine_interface import NEVER
@@ -98,7 +99,7 @@ class SpawnedChild:
             async with asyncio.timeout(patience_s):
                 return await self._process.wait()
         self.send_signal(signal.SIGKILL)
-        return await asyncio.shield(self._process.wait())
+        return await shield(self._process.wait())
 
     def send_signal(self, number: signal.Signals) -> None:
         """As ``Child``."""

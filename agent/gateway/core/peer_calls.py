@@ -38,6 +38,7 @@ from agent.drivers.system import clock
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.link_timeouts import note_round_trip
 from agent.drivers.system.open_files import fit_open_files
+from agent.drivers.system.shielding import shield
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
@@ -487,7 +488,7 @@ class PeerClient:
         is_cold = found is None
         if found is None:
             await self._before_sending(request.before_sending, None)
-            found = self._multiplexed.find(key) or await asyncio.shield(self._open(request.remote, key))
+            found = self._multiplexed.find(key) or await shield(self._open(request.remote, key))
             if found is None:
                 return await self._send_over_http(request, limit)
         connection, way = found

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 
 from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.shielding import shield
 from agent.foundation.errors import Malformed, Unreachable
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.fair_slots import FairSlots
@@ -291,7 +292,7 @@ class WorkerLink:
         """
         try:
             async with asyncio.timeout(CAUSE_TIMEOUT_S):
-                return await asyncio.shield(self._is_blameless)
+                return await shield(self._is_blameless)
         except TimeoutError:
             return False
 

@@ -14,6 +14,7 @@ from aiohttp.hdrs import RETRY_AFTER
 from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.network.connection_pool import PooledConnection
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.shielding import shield
 from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import link_limit_s
@@ -106,7 +107,7 @@ class _AuditBarrier:
         """See ``connection_pool.BEFORE_SENDING``; called again if a stale connection has to be replaced."""
         if self._audited is not None and (connection is not None or not self._may_be_relayed):
             # without the shield, it would be cancelled with the request, and its outcome not recorded
-            await asyncio.shield(self._audited(None if connection is None else connection.relay))
+            await shield(self._audited(None if connection is None else connection.relay))
         if self.opened_at is None:
             self.opened_at = monotonic_s()
             self._on_open(self.opened_at)

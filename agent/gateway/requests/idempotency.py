@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.shielding import shield
 from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.fair_slots import add_count
@@ -212,7 +213,7 @@ async def _await_even_if_cancelled(
 ) -> InferenceResponse:
     """Return the task's result. After a cancellation, wait for its end, so that the request's memory stays counted."""
     try:
-        return await asyncio.shield(running)
+        return await shield(running)
     except asyncio.CancelledError:
         await asyncio.wait({running})
         if not running.cancelled() and running.exception() is None:
@@ -223,6 +224,6 @@ async def _await_even_if_cancelled(
 async def _await_until(deadline: float, running: "asyncio.Task[InferenceResponse]") -> InferenceResponse:
     try:
         async with asyncio.timeout(max(0.0, deadline - monotonic_s())):
-            return await asyncio.shield(running)
+            return await shield(running)
     except TimeoutError:
         raise deadline_exceeded() from None

@@ -20,6 +20,7 @@ from aiohttp import web
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.network.tls import peer_leaf
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.shielding import shield
 from agent.foundation.errors import Busy, Corruption, NotFound, Refused, UsageError
 from agent.foundation.ids import ID_BYTES, Digest, SiteId, short
 from agent.gateway.core.control_channel import ControlChannel
@@ -294,7 +295,7 @@ class BlobEndpoints:
             writing = self._control.blob(digest, site, label, manifest.bytes, relay)
             entry = self._entries[key] = asyncio.create_task(writing)
             entry.add_done_callback(partial(self._finish_entry, key))
-        await asyncio.shield(entry)
+        await shield(entry)
 
     def _finish_entry(self, key: _Reading, entry: "asyncio.Task[None]") -> None:
         del self._entries[key]

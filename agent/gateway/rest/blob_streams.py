@@ -9,6 +9,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from agent.drivers.network.tls_detach import accept_detach
+from agent.drivers.system.shielding import shield
 from agent.drivers.transfer.transfer_process import STREAMS_MAX, Stream, TransferProcess
 from agent.foundation.errors import AtollError, Busy
 from agent.foundation.frozen_struct import Struct
@@ -57,7 +58,7 @@ class SentStreams:
         task = asyncio.create_task(self._run(request, blob, terms))
         self._tasks[task] = terms
         task.add_done_callback(self._forget)
-        await asyncio.shield(task)
+        await shield(task)
 
     def close_relayed(self) -> None:
         """End the streams that pass a relay."""

@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.database.sqlite_files import damaged_path, set_aside
+from agent.drivers.system.shielding import shield
 from agent.drivers.system.state_files import replace_file
 from agent.features.erasure.drivers.erasure_order_store import FORMAT, OrderStore, order_store_path
 from agent.features.erasure.logic.erasure_orders import (
@@ -87,7 +88,7 @@ class OrderBook:
     async def run(self, work: Callable[[OrderStore], T]) -> T:
         """Use the store in a thread."""
         # A cancelled caller must not let the next one in while the thread still works.
-        outcome = await asyncio.shield(self._run_in_turn(work))
+        outcome = await shield(self._run_in_turn(work))
         if isinstance(outcome, StoreFault):
             raise outcome
         return outcome

@@ -16,6 +16,7 @@ from typing import Final
 from agent import __version__
 from agent.drivers.processes.job_logs import shorten
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.shielding import shield
 from agent.drivers.training.code_resource_monitor import FILES_MAX, FIRST_CPU_S, PROGRESS_EVERY_S, share_done, size_of
 from agent.drivers.training.trainer_client import JobTrainer
 from agent.features.launcher.drivers.attempt import LOOK_S, Attempt, Launcher
@@ -63,7 +64,7 @@ class LaunchedRound:
             copying.result()
         finally:
             self._attempt.folder.is_abandoned = not copying.done()
-            await asyncio.shield(asyncio.gather(copying, return_exceptions=True))
+            await shield(asyncio.gather(copying, return_exceptions=True))
         if unfit := unfit_hosts(self._attempt.states.values(), __version__):
             raise HostsFailed("; ".join(unfit))
 
@@ -248,4 +249,4 @@ async def launched_round(
     except AttemptFailed as error:
         raise (error if error.is_final else trainer.filtered(error)) from None
     finally:
-        await asyncio.shield(asyncio.to_thread(attempt.close))
+        await shield(asyncio.to_thread(attempt.close))

@@ -12,6 +12,7 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from agent.drivers.processes.worker_client import WorkerClient
+from agent.drivers.system.shielding import shield
 from agent.features.learning.logic.learning_messages import PERSONS_MAX, TAPPED_BYTES_MAX, TappedRequest, TappedRequests
 from agent.features.learning.logic.learning_routes import FEEDBACK_PATH, REQUESTS_PATH
 from agent.features.learning.logic.request_keys import id_in, keys_in
@@ -57,7 +58,7 @@ class Tap(RequestTap):
     async def make_room(self) -> None:
         """Wait until the worker has taken a long queue, or has failed to."""
         if self._bytes > RECORDED_BYTES_MAX:
-            await asyncio.shield(self._send())
+            await shield(self._send())
 
     def offer(self, request: InferenceRequest, response: InferenceResponse, content_type: str | None = None) -> None:
         """Pass on a request if it is wanted; with ``content_type``, both bodies are those of ``ask``."""
@@ -146,7 +147,7 @@ class Tap(RequestTap):
                 f"this site keeps no requests for model {model!r:.80}",
                 mend="its operator can allow that with `collect` in a dataset; see docs/train/learning.md",
             )
-        await asyncio.shield(self._send())  # the request itself may still be waiting
+        await shield(self._send())  # the request itself may still be waiting
         query = urlencode({"model": model, "application": _name_in_samples(application)})
         return (await self._client.exchange("POST", f"{FEEDBACK_PATH}?{query}", body))[0]
 

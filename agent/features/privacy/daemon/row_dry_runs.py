@@ -16,6 +16,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Audience, Finding, for_each
 from agent.daemon.jobs.code_approval import AdminCode, checked_digest
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.shielding import shield
 from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.features.privacy.logic.budget.ledger import CYCLE
 from agent.foundation.check_result import CheckResult
@@ -256,7 +257,7 @@ class RowDryRuns:
                 if job.code == digest and may_run:
                     if self._context.lacks_approval(job):
                         self._tried_before.add(job.id)
-                    example = await asyncio.shield(self._start(job, is_asked=True))
+                    example = await shield(self._start(job, is_asked=True))
                     if report := self.describe(job):
                         trial = CodeDryRun.merge(TriedJob(id=job.id, dataset=job.dataset), report)
                         trial.example = example

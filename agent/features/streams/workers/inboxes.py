@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import orjson
 
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.drivers.system.shielding import shield
 from agent.features.streams.drivers.inbox_store import InboxStore
 from agent.features.streams.drivers.mqtt_client import MqttSession
 from agent.features.streams.logic.inbox import AGE_S_MAX, Inbox, Key
@@ -117,7 +118,7 @@ class Inboxes:
     async def save(self, *, is_durable: bool = False) -> None:
         """See ``InboxPersistence.save``."""
         self._must_sync |= is_durable  # an earlier call may yet take these changes
-        await asyncio.shield(self._save())  # once taken, they must be written or marked as missing
+        await shield(self._save())  # once taken, they must be written or marked as missing
 
     async def run(self) -> None:
         """Save changes and end sessions until cancelled."""

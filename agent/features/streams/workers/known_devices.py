@@ -12,6 +12,7 @@ from typing import Final
 import orjson
 
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.drivers.system.shielding import shield
 from agent.drivers.system.state_files import read_state_file, replace_file
 from agent.features.streams.logic.liveness import Devices
 from agent.features.streams.logic.source_spec import SourceSpec
@@ -49,7 +50,7 @@ class KnownDevices:
         """Save changes until cancelled, and once more then."""
         try:
             while True:
-                await asyncio.shield(self._try_to_save())  # or the last write could overlap with this one
+                await shield(self._try_to_save())  # or the last write could overlap with this one
                 await asyncio.sleep(SAVE_EVERY_S)
         finally:
             await self._try_to_save()

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeVar
 
+from agent.drivers.system.shielding import shield
 from agent.features.streams.drivers.totals_store import Batch, DamagedTotals, TotalsStore
 from agent.features.streams.logic.events import Event, Tracks
 from agent.features.streams.logic.file_times import SEAM_S
@@ -172,4 +173,4 @@ class TotalsWriter:
 
     async def _in_thread(self, function: Callable[..., T], *arguments: object) -> T:
         # A run that ends must not take back a batch that waits for the thread.
-        return await asyncio.shield(asyncio.wrap_future(self._thread.submit(function, *arguments)))
+        return await shield(asyncio.wrap_future(self._thread.submit(function, *arguments)))

@@ -59,7 +59,7 @@ async def test_a_shielded_call_that_fails_after_its_timeout_does_not_stop_the_si
     async with Lifecycle() as lifecycle:
         call = asyncio.get_running_loop().create_future()
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(asyncio.shield(call), 0.01)
+            await asyncio.wait_for(asyncio.shield(call), 0.01)  # noqa: TID251
         call.set_exception(OSError("no route to host"))
         await asyncio.sleep(0.01)
     assert lifecycle.exit_code == 0

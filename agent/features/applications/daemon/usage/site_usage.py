@@ -15,6 +15,7 @@ from agent.daemon.core.findings import Finding
 from agent.drivers.database.sqlite_files import damaged_path
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
+from agent.drivers.system.shielding import shield
 from agent.features.applications.drivers.usage_store import DamagedUsage, UsageStore
 from agent.features.applications.logic.usage.query import UsageQuery, read_query
 from agent.features.applications.logic.usage.sums import add_figures
@@ -118,7 +119,7 @@ class SiteUsage:
         """Run ``work`` in the store's thread; raises ``StoreFault`` or ``Busy``."""
         if len(self._waiting) >= WAITING_MAX:
             raise Busy("the disk with the usage is busy", mend="try again later")
-        return await asyncio.shield(self._submit(work))
+        return await shield(self._submit(work))
 
     def _submit(self, work: Callable[[UsageStore], T]) -> asyncio.Future[T]:
         done = asyncio.get_running_loop().run_in_executor(self._thread, self._run, work)

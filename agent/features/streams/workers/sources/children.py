@@ -19,6 +19,7 @@ from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.linux_calls import F_ADD_SEALS, F_SEAL_GROW, F_SEAL_SEAL, F_SEAL_SHRINK, memfd_create
 from agent.drivers.system.python_command import code_path, module_command
+from agent.drivers.system.shielding import shield
 from agent.features.streams.logic.image_size import PIXELS_MAX
 from agent.features.streams.logic.source_spec import Fault, SourceError
 from agent.features.streams.workers.sources import faults
@@ -83,7 +84,7 @@ async def started(name: str) -> AsyncIterator[Child]:
             yield Child(name, channel)
         finally:
             process.kill()
-            await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, process.wait))
+            await shield(asyncio.get_running_loop().run_in_executor(None, process.wait))
 
 
 class Decoder:

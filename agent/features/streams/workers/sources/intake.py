@@ -9,6 +9,7 @@ from typing import Final, Protocol
 from urllib.parse import urlsplit
 
 from agent.drivers.system.clock import wall_s
+from agent.drivers.system.shielding import shield
 from agent.features.streams.drivers.mqtt_client import Broker
 from agent.features.streams.logic.inbox import Inbox, Message
 from agent.features.streams.logic.sensor_rows import BATCH_BYTES_MAX
@@ -66,7 +67,7 @@ class Intake:
         if self._is_subscribed:
             watcher.expect_reading()
         try:
-            await asyncio.shield(subscription.ended)
+            await shield(subscription.ended)
         except AtollError as error:
             evidence = ": ".join(filter(None, (error.what, error.why)))
             fault = Fault("login" if isinstance(error, Refused) else "unreachable", evidence, error.mend)

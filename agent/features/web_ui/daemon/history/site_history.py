@@ -12,6 +12,7 @@ from agent.daemon.api.data_provenance import NO_DATA, RECIPIENT, Origins
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Audience, Finding
 from agent.drivers.system.clock import wall_s
+from agent.drivers.system.shielding import shield
 from agent.features.web_ui.daemon.history.machine_readings import Reading
 from agent.features.web_ui.drivers.history_file import PERIODS, HistoryFile, Period, Steps
 from agent.foundation.errors import Busy, StoreFault, UsageError
@@ -152,7 +153,7 @@ class SiteHistory:
         done = asyncio.get_running_loop().run_in_executor(self._thread, work)
         self._waiting.add(done)
         done.add_done_callback(self._ended)
-        return await asyncio.shield(done)
+        return await shield(done)
 
     def _ended(self, done: "asyncio.Future[Any]") -> None:
         self._waiting.discard(done)

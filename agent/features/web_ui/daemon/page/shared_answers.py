@@ -17,6 +17,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import thread_cpu_s
+from agent.drivers.system.shielding import shield
 from agent.features.web_ui.daemon.page.compression import packed
 from agent.features.web_ui.daemon.page.compression import response as compressed_response
 from agent.features.web_ui.daemon.page.loop_share import LoopShare
@@ -154,7 +155,7 @@ class SharedAnswers:
 
     async def _compute(self, path: str, read: _Read) -> web.StreamResponse:
         # One that leaves must not end the computation for the others.
-        return await asyncio.shield(self._begin(path, read))
+        return await shield(self._begin(path, read))
 
     def _begin(self, path: str, read: _Read) -> asyncio.Task[web.StreamResponse]:
         if read.computing is None:
