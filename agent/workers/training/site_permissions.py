@@ -19,7 +19,7 @@ class Permissions:
         is_of_inductor = getattr(error, "backend_name", "") == "inductor"  # its classes take a second to import
         if not self.may_compile and is_of_inductor:
             return NO_COMPILER
-        is_of_nccl = isinstance(error, RuntimeError) and "NCCL" in str(error)
+        is_of_nccl = isinstance(error, RuntimeError) and "nccl" in str(error).lower()
         if self.has_private_network and not self.has_nccl and is_of_nccl:
             return NO_NCCL
         return ""

@@ -365,8 +365,8 @@ class Trainer:
         if job.code:
             self._seal(self._linked_images())
             # Otherwise threads add gradients in any order: for indices, and in some layers.
-            # `use_deterministic_algorithms` would load PyTorch's compiler, which takes a second.
-            torch.set_deterministic_debug_mode("warn")
+            # The public functions for this would load PyTorch's compiler, which takes a second.
+            torch._C._set_deterministic_algorithms(True, warn_only=True)  # noqa: SLF001 - as above
             torch.utils.deterministic.fill_uninitialized_memory = False  # type: ignore[attr-defined]
         torch.set_num_threads(self._threads)
         self._seed("import")

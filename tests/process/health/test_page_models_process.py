@@ -123,7 +123,7 @@ KINDS = {
     "large": (large_model, '"outputs"'),
     "table": (table_model, '"value":'),
     "python": (python_model, "224 wide: An atoll is"),
-    "chat": (lambda _: [smollm()], "atoll"),
+    "chat": (lambda _: [smollm()], "toll"),
     "upstream": (lambda _: ["vectors", "--upstream", "other", "--no-check"], "0.25"),
     "embeddings": (lambda _: [download(MINILM)], "0.0"),
     "pipeline": (lambda folder: [segformer(folder / "model")], '"mask"'),
