@@ -312,8 +312,14 @@ def test_the_comparison_refuses_thresholds_that_are_off_by_a_rounding(monkeypatc
         convert(xgboost.XGBRegressor(**XGB).fit(ROWS[["Body Mass"]], AMOUNT))
 
 
-def test_the_comparison_finds_wrong_probabilities_that_show_only_between_the_classes():
-    """skl2onnx doubles the logit of this model."""
+def test_the_comparison_finds_wrong_probabilities_that_show_only_between_the_classes(monkeypatch):
+    """The logits of the original and of its conversion differ by a factor of two, as with skl2onnx 1.20."""
+
+    def predict_proba(model, rows):
+        second = (1 + np.tanh(model.decision_function(rows) / 4)) / 2
+        return np.c_[1 - second, second]
+
+    monkeypatch.setattr(LinearDiscriminantAnalysis, "predict_proba", predict_proba)
     model = LinearDiscriminantAnalysis().fit(*load_breast_cancer(return_X_y=True))
     del model.means_  # without typical values, all made-up rows are clear cases
     with pytest.raises(UsageError, match="differently from the original"):
