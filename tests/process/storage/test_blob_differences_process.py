@@ -2,6 +2,8 @@
 
 import filecmp
 import json
+import os
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -104,16 +106,29 @@ def test_changed_tensors_travel_as_differences_and_are_passed_on_in_the_same_way
     all_see_all(cluster.sites)
 
 
+def damage_unnoticed(site: Daemon, shift: int) -> None:
+    """Change bytes of all blobs as a failing disk does. A site verifies a file at once if its time has changed."""
+    site.process.send_signal(signal.SIGSTOP)
+    try:
+        for blob in site.state_dir.glob("blobs/data/*"):
+            before = blob.stat()
+            with blob.open("r+b") as file:
+                # Nearly all of it: on a busy machine coding does not pay, and only a few chunks are coded for a trial.
+                for at in range(MODEL_BYTES // 32, before.st_size, 100_000):
+                    file.seek(at + shift)
+                    file.write(b"damage")
+            os.utime(blob, ns=(before.st_atime_ns, before.st_mtime_ns))
+    finally:
+        site.process.send_signal(signal.SIGCONT)
+
+
 @pytest.mark.parametrize(("version", "damaged"), [(4, 1), (5, 0)])
 def test_a_damaged_base_at_either_end_costs_only_bytes(cluster: Cluster, version: int, damaged: int) -> None:
     receiver = cluster.sites[1]
-    logged, earlier = len(receiver.log()), list(cluster.sites[damaged].state_dir.glob("blobs/data/*"))
-    for blob in earlier:
-        with blob.open("r+b") as file:
-            # Nearly all of it: on a busy machine coding does not pay, and only a few chunks are coded for a trial.
-            for at in range(MODEL_BYTES // 32, blob.stat().st_size, 100_000):
-                file.seek(at + version * 16)
-                file.write(b"damage")
+    # A site that is still loading the base would find the damage, and then not use the base.
+    wait_for(lambda: receiver.model("tables", str(version - 1))["state"] == "ready", 90, "the base is loaded")
+    logged = len(receiver.log())
+    damage_unnoticed(cluster.sites[damaged], shift=version * 16)
     cluster.travelled(0, version, trained(version), 1)
     assert "the rest comes without coding" in receiver.log()[logged:]
     assert "could not be fetched" not in receiver.log()[logged:]
