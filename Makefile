@@ -89,6 +89,9 @@ fast-tests:
 # Nothing is skipped: what a test needs and this machine lacks is a failure.
 test ci-system test-system prove: export ATOLL_REQUIRE_ALL = 1
 
+# These tests expect sites without GPUs, and fork processes, which CUDA does not survive.
+check test: export CUDA_VISIBLE_DEVICES =
+
 test: test-setup ## lint, the light tests, and real sites that serve, train and stream; needs no root
 	@$(MAKE) --no-print-directory --jobs=2 lint quick-tier
 

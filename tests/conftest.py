@@ -3,6 +3,7 @@
 import gc
 import os
 import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -60,6 +61,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     cpu_time.begin_file(item.nodeid.partition("::")[0])
+    if "torch" in sys.modules:
+        forked_children.start_autograd()
 
 
 @pytest.fixture

@@ -20,6 +20,7 @@ import typing
 import warnings
 from collections.abc import Callable, Sequence
 from functools import cache, partial
+from pathlib import Path
 
 from tests.process import sqlite_fork
 
@@ -61,6 +62,19 @@ def load() -> None:
     subprocess._fork_exec = fork_module
 
 
+@cache
+def start_autograd() -> None:
+    """Make this process's first backward pass, before it traces a model.
+
+    That pass starts a thread for each GPU, after which PyTorch refuses backward passes in forked processes. On a
+    machine without GPUs, its build for CUDA pretends to have eight once it has traced a model.
+    """
+    import torch  # noqa: PLC0415 - takes seconds
+
+    if os.environ.get("CUDA_VISIBLE_DEVICES") == "" or not Path("/dev/nvidiactl").exists():
+        torch.ones(1, requires_grad=True).sum().backward()
+
+
 def export_a_model() -> None:
     """PyTorch's exporter loads half of itself at its first use. One thread: others would not survive a fork."""
     import torch  # noqa: PLC0415 - loaded by the server
@@ -75,6 +89,7 @@ def export_a_model() -> None:
     utils._check_valid_to_preserve = cache(utils._check_valid_to_preserve)
     torch._ops.Callable = typing.Callable  # this one caches the annotation that an export evaluates for each operator
     torch.set_num_threads(1)
+    start_autograd()
     to_onnx(torch.nn.Linear(3, 2), {"x": torch.zeros(2, 3)}, "y")
 
 
