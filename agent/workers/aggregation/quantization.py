@@ -141,7 +141,8 @@ def _packed(multiples: NDArray[np.int8], bits: int) -> NDArray[np.uint8]:
     # Pairs as 16-bit words: numpy is several times slower on every second byte.
     pairs = multiples.view("<u2") & 0x0F0F
     pairs |= pairs >> 4
-    return pairs.astype(np.uint8)
+    packed: NDArray[np.uint8] = pairs.astype(np.uint8)
+    return packed
 
 
 def _unpacked(codes: NDArray[np.uint8], bits: int) -> NDArray[np.int8]:

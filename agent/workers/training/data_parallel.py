@@ -125,7 +125,7 @@ def _sum(tensor: Tensor) -> Tensor:
 
 def _sum_with_gradient(tensor: Tensor) -> Tensor:
     """As ``_sum``; each process's result depends on the values of all."""
-    found: Tensor = _Sum.apply(tensor)
+    found: Tensor = _Sum.apply(tensor)  # type: ignore[no-untyped-call, unused-ignore]  # until PyTorch 2.13
     return found
 
 

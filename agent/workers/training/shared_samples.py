@@ -30,7 +30,8 @@ def shard_order(shuffle_key: str, epoch: int, shard: int, samples: int) -> NDArr
     keys = np.arange(1, samples + 1, dtype=np.uint64) * np.uint64(0x9E3779B97F4A7C15) + np.uint64(seed)
     keys = (keys ^ (keys >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     keys = (keys ^ (keys >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
-    return (keys ^ (keys >> np.uint64(31))).argsort()
+    order: NDArray[np.intp] = (keys ^ (keys >> np.uint64(31))).argsort()
+    return order
 
 
 class SharedSamples:

@@ -44,7 +44,8 @@ def value_of(keys: Integers) -> Reals:
     """Return the lowest number that has each key, within the finite ones."""
     lowest, highest = key_of([-np.inf, np.inf])
     bits = keys.clip(lowest, highest).astype(np.uint32) << (32 - BITS)
-    return (bits ^ np.where(bits & _SIGN, _SIGN, _ALL)).view(np.float32).astype(np.float64)
+    values: Reals = (bits ^ np.where(bits & _SIGN, _SIGN, _ALL)).view(np.float32).astype(np.float64)
+    return values
 
 
 def shapes(trees: Trees, count: int, *, is_fine: bool) -> dict[str, tuple[int, ...]]:
