@@ -5,10 +5,12 @@ import socket
 import sys
 import threading
 import time
+from concurrent.futures import Future
+from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.virtual_time import VirtualClock
+from tests.unit.virtual_time import VirtualClock, with_slow_threads
 
 
 @pytest.fixture(autouse=True)
@@ -51,3 +53,12 @@ async def test_the_clock_does_not_overtake_a_real_timer():
         threading.Timer(0.05, far.send, [b"x"]).start()
         async with asyncio.timeout(1):
             assert await asyncio.get_running_loop().sock_recv(near, 1) == b"x"
+
+
+async def test_a_test_can_act_before_the_result_of_a_thread_that_ends_at_once():
+    loop, finished = asyncio.get_running_loop(), Future()
+    finished.set_result(7)
+    with with_slow_threads(loop):
+        result = loop.run_in_executor(Mock(submit=Mock(return_value=finished)), int)
+        assert not result.done()
+        assert await result == 7

@@ -11,7 +11,7 @@ from agent.drivers.system import cpu_starvation, keystore
 from agent.workers.bundles.bundle_module import MODULE, forget_modules
 from tests.process import forked_children
 from tests.pytest_overhead import reduce_overhead
-from tests.unit.virtual_time import VirtualClock
+from tests.unit.virtual_time import VirtualClock, with_slow_threads
 
 keystore._SCRYPT_N = 2  # guessing a passphrase is cheap here, so that the tests are quick
 reduce_overhead()
@@ -47,7 +47,8 @@ def virtual_clock():
 async def virtual_loop(virtual_clock, monkeypatch):
     """Let the event loop advance the virtual clock whenever everything waits."""
     monkeypatch.setattr(cpu_starvation, "cpu_wait_s", lambda _: 0.0)  # such waits take no virtual time
-    with virtual_clock.driving(asyncio.get_running_loop()):
+    loop = asyncio.get_running_loop()
+    with virtual_clock.driving(loop), with_slow_threads(loop):
         yield
 
 

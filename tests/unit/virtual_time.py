@@ -77,6 +77,23 @@ class VirtualClock:
         return set(_threads(os.getpid(), self._earlier_threads).values())
 
 
+def with_slow_threads(loop):
+    """Return a context in which a thread's result never arrives before the loop's next turn.
+
+    With Python 3.14 it does if the thread ends at once, and a test could not act "while the thread works".
+    """
+    run_in_executor = loop.run_in_executor
+
+    async def deliver(finished):
+        return finished.result()
+
+    def run(*arguments):
+        future = run_in_executor(*arguments)
+        return loop.create_task(deliver(future)) if future.done() else future
+
+    return patch.object(loop, "run_in_executor", run)
+
+
 def _threads(pid, left_out=frozenset()) -> dict[str, str]:
     """Return the state of each thread of a process and of its descendants, by thread ID; see proc(5)."""
     states, this_thread = {}, str(threading.get_native_id())
