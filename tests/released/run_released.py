@@ -12,9 +12,11 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 from pathlib import Path
 
 from tests.last_release import LAST_RELEASE
+from tests.packaged_python import packaged_python
 from tests.released.differences import find_problems, read_explanations, read_outcomes
 
 HERE = Path(__file__).parent
@@ -148,6 +150,22 @@ def follow_renamed_classes(tree: Path) -> None:
         file.write_text(text)
 
 
+def follow_python(tree: Path) -> None:
+    """Let the release's tests, which were written for Debian's Python 3.11, run with today's Python and libraries."""
+    for file in tree.glob("tests/process/released_sites.py"):  # still older releases run only with 3.11
+        file.write_text(file.read_text().replace("sys.executable", repr(packaged_python())))
+    if not hasattr(os, "pidfd_open"):  # a Python that was built for older kernels
+        for file in (tree / "tests").rglob("*.py"):
+            today = '__import__("agent.drivers.system.linux_calls", fromlist=["pidfd_open"]).pidfd_open('
+            file.write_text(file.read_text().replace("os.pidfd_open(", today))
+
+
+def list_warning_filters() -> list[str]:
+    """Return today's filters as options of pytest: today's libraries have warnings that the release does not know."""
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
+    return [f"--pythonwarnings={rule}" for rule in settings["filterwarnings"] if rule.startswith("ignore:")]
+
+
 def build_tree(release: str, program: Path, tree: Path) -> None:
     """Make a checkout of the release that has another program in place of its own."""
     extract(release, tree, ".", *(f":(exclude){name}" for name in PROGRAM))
@@ -157,6 +175,7 @@ def build_tree(release: str, program: Path, tree: Path) -> None:
     follow_moved_imports(tree)
     follow_model_digests(tree)
     follow_renamed_classes(tree)
+    follow_python(tree)
     compileall.compile_dir(tree / "agent", quiet=1)
     for name in (".cache", ".venv"):
         (tree / name).symlink_to(ROOT / name)
@@ -172,6 +191,7 @@ def run_tests(tree: Path, program: Path, paths: list[str], report: Path) -> None
         "PYTEST_ADDOPTS": "",
     }
     options = [f"--junitxml={report}", "--override-ini=junit_family=xunit1", "--continue-on-collection-errors"]
+    options += list_warning_filters()
     command = [sys.executable, "-m", "pytest", *options, "--tb=short", "--durations=10", *paths]
     code = subprocess.run(command, cwd=tree, env=os.environ | variables, check=False).returncode
     if code not in (0, 1) or not report.exists():
