@@ -53,6 +53,8 @@ class Engine(ABC):
     """For an engine that cannot listen on a Unix socket: its port on the loopback interface of its own network."""
     loads_adapters: ClassVar[bool] = False
     """Whether it loads adapters while it runs. Otherwise it reads them all at its start."""
+    mixes_adapters: ClassVar[bool] = True
+    """Whether requests for different adapters run in one batch. Otherwise the adapters take turns."""
     stop_signal: ClassVar[signal.Signals] = signal.SIGTERM
     """Ends its sandbox at once."""
     kills_itself: ClassVar[bool] = False

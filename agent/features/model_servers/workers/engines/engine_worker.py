@@ -25,6 +25,7 @@ from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_
 from agent.drivers.system.open_files import raise_open_files
 from agent.features.language.logic.translation.answer_blocks import KEEPALIVE
 from agent.features.model_servers.workers.answer_writing import AnswerWriter
+from agent.features.model_servers.workers.engines.adapter_turns import AdapterTurns
 from agent.features.model_servers.workers.engines.engine import Engine
 from agent.features.model_servers.workers.engines.engine_adapters import EngineAdapters, HeldAdapter
 from agent.features.model_servers.workers.engines.engine_process import EngineProcess
@@ -71,6 +72,7 @@ class ServingEngine:
         self._engine = engine
         self._message = message
         self.gate = RequestGate()
+        self._turns = AdapterTurns()
         self.process = EngineProcess(engine, self._note_end, self._note_progress)
         self.adapters = EngineAdapters(engine, self.process.server, files, control.send, self._note_silence)
         self._supervisor = EngineSupervisor(self.process, self.gate, self.adapters, control.send)
@@ -125,8 +127,10 @@ class ServingEngine:
                 ending.callback(self.adapters.give_back, held)
                 writer = AnswerWriter(self._sign(held.message.name, held.message.version), self._message.site)
                 model = ServedModel(content["model"], writer, key, held.message.name)
-            self._engine.begin_request(id(work), content, work.ring.turn.cache_salt + model.salt)
             ending.callback(self.note_answered, work, NOT_RUN)
+            if not self._engine.mixes_adapters:
+                self._turns.take(work, partial(self._keep_alive, work, request))
+            self._engine.begin_request(id(work), content, work.ring.turn.cache_salt + model.salt)
             yield Admission(model, start)
 
     def _keep_alive(self, work: Work, request: InferRequest) -> None:
@@ -144,6 +148,7 @@ class ServingEngine:
     def note_answered(self, work: Work, ran: RunStats) -> None:
         """As ``ManagedServer.note_answered``."""
         self._engine.end_request(id(work), has_run=ran.answer_tokens > 0)
+        self._turns.give_back(work)
 
     def note_cut_off(self) -> None:
         """As ``ManagedServer.note_cut_off``."""

@@ -53,6 +53,7 @@ class LlamaServer(Engine):
     """Serves a GGUF model."""
 
     software = Software.LLAMA_CPP
+    mixes_adapters = False
     stop_signal = signal.SIGKILL  # after SIGTERM it may keep its requests for ever
 
     def __init__(self, settings: EngineSettings, name: str, descriptors: Sequence[int], _files: Path) -> None:

@@ -1,0 +1,67 @@
+"""Lets adapters take turns at an engine that computes for only one of them at a time.
+
+llama-server stays with an adapter for as long as that has a request, so a busy one would keep all others waiting. Here,
+the adapter whose request has waited longest is next. Its turn is for all the requests that it has waiting then, which
+run as one batch. Later ones join them only while no other adapter waits. The base counts as an adapter.
+"""
+
+import threading
+import time
+from collections.abc import Callable
+
+from agent.features.model_servers.workers.engines.request_gate import LOOK_S
+from agent.workers.runtime.exceptions import Terminated
+from agent.workers.runtime.request_state import SILENCE_S, Work
+
+
+class AdapterTurns:
+    """The turns at one engine; any thread may call it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Condition()
+        self._waiting: dict[int, bytes] = {}
+        """The model of each request, oldest first. The worker's slots limit their number."""
+        self._running: set[int] = set()
+        self._model = b""
+        """Whose turn it is."""
+
+    def take(self, work: Work, keep_alive: Callable[[], None]) -> None:
+        """Wait for the turn of the request's model. ``give_back`` must follow, also after an error.
+
+        ``keep_alive`` tells the gateway that the request still waits.
+
+        Raises:
+            Terminated: the request is over.
+        """
+        with self._lock:
+            self._waiting[id(work)] = work.ring.key
+            self._admit()
+        keepalive_at = time.monotonic() + SILENCE_S
+        while True:
+            with self._lock:
+                if self._lock.wait_for(lambda: id(work) in self._running, LOOK_S):
+                    return
+            if work.is_over:
+                raise Terminated("the request is over")
+            if time.monotonic() >= keepalive_at:
+                keep_alive()
+                keepalive_at = time.monotonic() + SILENCE_S
+
+    def give_back(self, work: Work) -> None:
+        """Note that the engine no longer has the request, or will not get it. It may be called again."""
+        with self._lock:
+            self._running.discard(id(work))
+            self._waiting.pop(id(work), None)
+            self._admit()
+
+    def _admit(self) -> None:
+        if not self._waiting:
+            return
+        oldest = next(iter(self._waiting.values()))
+        if self._running and oldest != self._model:
+            return
+        self._model = oldest
+        for number in [number for number, model in self._waiting.items() if model == oldest]:
+            del self._waiting[number]
+            self._running.add(number)
+        self._lock.notify_all()
