@@ -8,10 +8,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+import psutil
+
 from agent.features.model_servers.drivers.model_server_client import Software
 from agent.features.model_servers.logic.engine_options import list_flags
 from agent.features.model_servers.workers.engines.engine import Adapter
 from agent.features.model_servers.workers.engines.folder_engine import FolderEngine
+from agent.features.model_servers.workers.engines.transformers_sampling import Sampling
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK, check_task
 from agent.wire.worker_settings import EngineSettings
@@ -37,6 +40,8 @@ _IGNORED: Final = {
 _TEMPLATE_SWITCHES: Final = ("enable_thinking", "thinking")
 """It passes ``chat_template_kwargs`` on as arguments, among which is ``chat_template``."""
 _CONTINUOUS: Final = "continuous-batching"
+_CPU_CACHE_SHARE_MAX: Final = 0.6
+"""What continuous batching would take of the machine's memory by itself."""
 
 
 class TransformersServe(FolderEngine):
@@ -51,12 +56,20 @@ class TransformersServe(FolderEngine):
         self.name = str(self.model_folder)  # it has no option for another name
         if self.task != GENERATE:
             raise UsageError("transformers serve only generates text", mend="push the model without --engine")
+        self._is_continuous = _CONTINUOUS in self.options or f"--{_CONTINUOUS}" in settings.options
+        self._sampling = Sampling(self.model_folder)
+        if self._is_continuous:
+            self._sampling.allow_in_batches()
 
     def list_arguments(self, socket: Path) -> list[str]:  # noqa: ARG002 - it has a port
         """As ``FolderEngine.list_arguments``."""
-        device = "cuda:0" if self.settings.gpus else "cpu"
+        settings = self.settings
+        arguments = ["serve", self.name, "--device", "cuda:0" if settings.gpus else "cpu"]
+        if self._is_continuous and not settings.gpus:  # it takes the whole cache at its start
+            share = min(settings.cache_bytes / psutil.virtual_memory().total, _CPU_CACHE_SHARE_MAX)
+            arguments += ["--cb-max-memory-percent", f"{share:g}"]
         address = "--host", "127.0.0.1", "--port", str(self.port)
-        return ["serve", self.name, "--device", device, *list_flags(self.options), *self.settings.options, *address]
+        return [*arguments, *list_flags(self.options), *settings.options, *address]
 
     def list_variables(self) -> dict[str, str]:
         """As ``FolderEngine.list_variables``."""
@@ -64,8 +77,7 @@ class TransformersServe(FolderEngine):
 
     def count_requests(self) -> int:
         """Without continuous batching, it runs one request after the other."""
-        is_continuous = _CONTINUOUS in self.options or f"--{_CONTINUOUS}" in self.settings.options
-        return self.settings.requests if is_continuous else 1
+        return self.settings.requests if self._is_continuous else 1
 
     def read_output(self, line: str) -> bool:
         """Leave out its line for each request, most of which are checks of its health."""
@@ -81,17 +93,37 @@ class TransformersServe(FolderEngine):
         task = request.get("task")
         check_task({"task": task if task in (EMBED, RERANK) else GENERATE}, self.task)
         for name, neutral in _IGNORED.items():
-            if request.pop(name, None) not in (None, neutral):
-                raise UsageError(
-                    f"{name} is not supported for this model",
-                    why="transformers serve would ignore it",
-                    mend="leave it out, or serve the model with another engine",
-                )
+            _refuse_field(request, name, neutral, "would ignore it")
+        _refuse_field(request, "frequency_penalty", 0, "would apply a much stronger penalty of another kind")
+        if self._is_continuous or "messages" not in request:
+            _refuse_field(request, "logit_bias", {}, "would ignore it")
+        if biases := request.pop("logit_bias", None):
+            request["logit_bias"] = _read_biases(biases)
         if "generation_config" in request:
             raise UsageError("generation_config is not supported", why="it could make the engine load other files")
+        request["generation_config"] = self._sampling.describe(request)
         given = request.get("chat_template_kwargs") or {}
         if not isinstance(given, dict) or given.keys() - _TEMPLATE_SWITCHES:
             raise UsageError(f"chat_template_kwargs can have only {' and '.join(_TEMPLATE_SWITCHES)} for this model")
         request.pop("cache_salt", None)  # it would refuse that, and keeps no prompt without continuous batching
         if (limit := request.pop("max_completion_tokens", None)) is not None:
             request["max_tokens"] = limit
+
+
+def _refuse_field(request: dict[str, Any], name: str, neutral: object, why: str) -> None:
+    """Remove a field that asks for nothing, and refuse any other value."""
+    if request.pop(name, None) not in (None, neutral):
+        raise UsageError(
+            f"{name} is not supported for this model",
+            why=f"transformers serve {why}",
+            mend="leave it out, or serve the model with another engine",
+        )
+
+
+def _read_biases(biases: object) -> dict[str, float]:
+    """It answers a whole number with status 500."""
+    if isinstance(biases, dict) and all(
+        token.isdecimal() and isinstance(bias, int | float) for token, bias in biases.items()
+    ):
+        return {token: float(bias) for token, bias in biases.items()}
+    raise UsageError("logit_bias must have a number for each token's ID", mend='write it as {"504": -100}')

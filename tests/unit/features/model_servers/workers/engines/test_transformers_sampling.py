@@ -1,0 +1,44 @@
+"""The sampling settings that ``transformers serve`` gets."""
+
+import json
+
+import pytest
+
+from agent.features.model_servers.workers.engines.transformers_sampling import Sampling
+from agent.foundation.errors import Malformed
+
+CREATIVE = {"do_sample": True, "temperature": 0.6, "top_k": 20, "top_p": 0.9}
+PLAIN = {"temperature": 1.0, "top_k": 50, "top_p": 1.0}
+
+
+@pytest.mark.parametrize(
+    ("own", "asked", "expected"),
+    [
+        ({}, {}, PLAIN | {"do_sample": False}),
+        ({}, {"temperature": 0.7}, PLAIN | {"do_sample": True}),
+        ({}, {"top_p": 0.5}, PLAIN | {"do_sample": True}),
+        ({}, {"temperature": 0, "top_p": 0.5}, PLAIN | {"do_sample": False}),
+        (CREATIVE, {}, CREATIVE),
+        (CREATIVE, {"temperature": 0}, CREATIVE | {"do_sample": False}),
+        ({"do_sample": True, "temperature": 0}, {}, PLAIN | {"do_sample": False}),
+    ],
+)
+def test_a_request_samples_as_it_asks_or_else_as_its_model_does(tmp_path, own, asked, expected):
+    (tmp_path / "generation_config.json").write_text(json.dumps(own))
+    sampling = Sampling(tmp_path)
+    sampling.allow_in_batches()
+    assert json.loads(sampling.describe(asked)) == expected
+
+
+def test_a_model_without_the_file_keeps_its_end_of_text(tmp_path):
+    config = {"bos_token_id": 1, "eos_token_id": None, "text_config": {"eos_token_id": [2, 3]}}
+    (tmp_path / "config.json").write_text(json.dumps(config))
+    Sampling(tmp_path).allow_in_batches()
+    written = json.loads((tmp_path / "generation_config.json").read_text())
+    assert (written["bos_token_id"], written["eos_token_id"], written["do_sample"]) == (1, [2, 3], True)
+
+
+def test_a_damaged_file_is_named(tmp_path):
+    (tmp_path / "generation_config.json").write_text("[")
+    with pytest.raises(Malformed, match=r"generation_config\.json"):
+        Sampling(tmp_path)
