@@ -226,8 +226,10 @@ def _print_consequences(decided: CodeDecision) -> None:
         named = f"{clean(model.name)}:{clean(model.version)}"
         if model.state == "refused":
             print(f"{named}: this site does not serve it: {clean(model.reason)}")
-        elif model.state != "elsewhere":
+        elif model.state == "ready":
             print(f"{named}: this site serves it")
+        elif model.state != "elsewhere":
+            print(f"{named}: this site will load it; `atoll status` shows the result")
 
 
 def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:

@@ -9,6 +9,7 @@ from agent.foundation.errors import NotFound
 from agent.foundation.letter_case import suggest_other_case
 from agent.wire.answers.jobs import JobLog
 from agent.wire.answers.models import ListedVersion, ModelList, ModelLog
+from agent.wire.model_kinds import GGUF
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
@@ -20,7 +21,7 @@ def logs(args: argparse.Namespace) -> int:
 
 
 def logs_of_model(args: argparse.Namespace) -> int:
-    """Print the end of the log of a model that is code."""
+    """Print the end of the log of a model that is code, or runs in an engine."""
     client = admin_client(args)
     answer = ModelLog.read(client.get(f"/1/models/{args.model}/log"))
     nothing = ""
@@ -39,11 +40,14 @@ def _why_nothing(model: str, known: list[ListedVersion]) -> str:
     if not versions:
         mend = suggest_other_case(model, (row.name for row in known)) or "atoll model list shows all models"
         raise NotFound(f"there is no model {model!r}", mend=mend)
-    if not any(row.is_code for row in versions):
+    if base := versions[-1].base.partition(":")[0]:
+        return f"{model} is an adapter, so it has the log of its base: atoll model logs {clean(base)}"
+    is_code = any(row.is_code for row in versions)
+    if not (is_code or any(row.engine or row.kind == GGUF.name for row in versions)):
         return f"{model} is not Python code, so it prints nothing."
     sites = {site.name for row in versions for site in row.sites if site.state in ("ready", "failing")}
     where = f" It runs at {clean(', '.join(sorted(sites)))}; each site has its own log." if sites else ""
-    return f"The model's code has printed nothing at this site.{where}"
+    return f"The model's {'code' if is_code else 'engine'} has printed nothing at this site.{where}"
 
 
 def _show(args: argparse.Namespace, answer: JobLog | ModelLog, nothing: str) -> int:

@@ -386,11 +386,20 @@ def _warn_of_missed_sites(client: AdminClient, published: _Published, deployment
     if not version.base:
         expected = [*published.expected, *published.lacking, *published.too_old]
         _warn_of_absent_sites(client, version, deployment, expected)
+    elif unknown := _find_unknown_sites(client, deployment):
+        names = abridged([*map(repr, unknown)], NAMES_SHOWN_MAX)
+        note(f"atoll: no site {names} is known; it serves the adapter once it joins and serves the base")
     elif not published.expected:
         note(f"atoll: none of its sites serves its base {version.base} now; it is loaded wherever one does")
     if (version.kind.packages or version.kind.runs_library or version.base) and published.lacking:
         names = abridged([*map(clean, published.lacking)], NAMES_SHOWN_MAX)
         note(f"atoll: sites of earlier releases only forward its requests: {names}")
+
+
+def _find_unknown_sites(client: AdminClient, deployment: Deployment) -> list[str]:
+    rows = list_members(client) if deployment.sites else []
+    known = {name for row in rows for name in (row.name, *row.aliases)}
+    return [name for name in deployment.sites if name not in known]
 
 
 def _warn_of_absent_sites(

@@ -277,6 +277,9 @@ def _refusal(client: AdminClient, place: ModelAtSite, model: str) -> AtollError:
         mend = f"run at that site: atoll model load {model.partition(':')[0]}"
     elif LACKS_PACKAGES in reason:
         mend = "until then, that site forwards requests to the sites that serve the model"
+    elif "does not fit its Python" in reason:
+        # Installing the package there may be impossible: its version need not exist for that Python.
+        mend = "make and push the model with that site's Python and packages; until then, the site forwards requests"
     elif any(words in reason for words in ("lacks the package", "is not installed here", "needs PyTorch")):
         mend = "install it there, into the agent's environment, and restart the agent"
     elif "does not have the task" in reason:

@@ -206,7 +206,7 @@ class AdminModels:
                 elif entry.is_refused:
                     state, reason = "refused", f"atoll status at {name} says why"
                     if versions[entry.key].kind.needs_approval:
-                        reason = f"its code may still need that site's approval; {reason}, and what to do"
+                        reason = f"its code needs that site's approval, or cannot run there; {reason}, and what to do"
                 elif why := closed.get(member.site):
                     reason = f"cannot be called from here: {why}"
                 elif why := why_failing(self._inference.traffic, member.site, entry.key):

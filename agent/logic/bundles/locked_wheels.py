@@ -75,7 +75,7 @@ def wheels_needed(
             python = tags[0] if tags else "unknown"
             return (), (
                 f"this site lacks the package {lacks}, and {named}, which the code brings, does not fit its Python"
-                f" ({python}); the author can add a wheel that does"
+                f" ({python}); the author can add a wheel that does: see Packages in docs/reference/training-code.md"
             )
     others = [need for need in needs if lacking([need], lambda name: brought.get(canonicalize_name(name)))]
     if lacks := lacking(others, version_of):

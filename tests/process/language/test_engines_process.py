@@ -22,6 +22,7 @@ from tests.unit.workers.tiny_gguf_models import TOKENS, generator
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 PROMPT, COUNT = "Onceuponatime", 12
+TEXT_BYTES = 256 << 20
 TRANSFORMERS = Path(sys.executable).with_name("transformers")
 
 
@@ -32,7 +33,8 @@ def sites():
     def settings(site):
         found = program() if site.name != "paris" else ""
         engine = f'[engines.transformers]\nprogram = "{TRANSFORMERS}"' if site.name == "berlin" else ""
-        site.configure(f'[serving]\nthreads = 1\n[serving.llama_server]\nprogram = "{found}"\n{engine}')
+        serving = f"[serving]\nthreads = 1\ntext_memory_bytes = {TEXT_BYTES}"
+        site.configure(f'{serving}\n[serving.llama_server]\nprogram = "{found}"\n{engine}')
 
     with that_met({"berlin": "DE", "munich": "DE", "paris": "FR"}, settings) as every:
         yield every
@@ -95,6 +97,28 @@ def asked_all_the_time(sites, expected):
         future.result()
 
 
+def check_that_a_busy_adapter_lets_another_one_in(site, busy, other, clients=3):
+    answers, is_over = [], threading.Event()
+
+    def keep_asking(tokens):
+        while not is_over.is_set() and len(answers) < 100:
+            answers.append(complete(site, busy, max_tokens=tokens, ignore_eos=True))
+
+    with ThreadPoolExecutor(clients) as threads:
+        # Answers of different lengths never end together.
+        asking = [threads.submit(keep_asking, 150 + 37 * client) for client in range(clients)]
+        try:
+            wait_for(lambda: answers, 120, of=[site])
+            for _ in range(3):
+                before = len(answers)
+                complete(site, other)
+                assert len(answers) - before <= 4 * clients, "they have overtaken it"
+        finally:
+            is_over.set()
+    for future in asking:
+        future.result()
+
+
 def test_adapters_share_their_base_answer_as_peft_does_and_outlast_its_server(sites, tmp_path):
     berlin, munich, paris = sites
     file = generator(tmp_path / "base.gguf", "llama")
@@ -108,12 +132,16 @@ def test_adapters_share_their_base_answer_as_peft_does_and_outlast_its_server(si
         expected[name] = "".join(continue_with(PeftModel.from_pretrained(load_gguf(file), tmp_path / name)))
         wait_until_known(paris, name)
     assert len({*expected.values()}) == 3
+    misspelt = berlin.cli("model", "push", str(tmp_path / "law"), "--name", "x", "--base", "base", "--sites", "brlin")
+    assert "no site 'brlin' is known" in misspelt.stderr
     assert {name: complete(paris, name) for name in expected} == expected
     assert [row["name"] for row in berlin.get("/1/status")["processes"] if ":" in row["name"]] == ["gguf base:1"]
 
     long = {"prompt": "x" * 200}
     cached = [post(berlin, name, **long).json()["timings"]["cache_n"] for name in ("law", "farm", "base", "law")]
     assert [count > 150 for count in cached] == [False, False, False, True]
+
+    check_that_a_busy_adapter_lets_another_one_in(berlin, "law", "farm")
 
     with asked_all_the_time([berlin, paris], expected) as wait_for_more:  # no other site has the models
         find_worker(berlin, "gguf base:1").children()[0].kill()
@@ -126,6 +154,14 @@ def test_adapters_share_their_base_answer_as_peft_does_and_outlast_its_server(si
         for site in (munich, berlin):
             find_worker(site, "gguf base:1").children()[0].kill()
             wait_for_more()
+
+
+def check_sampling(site, model, greedy):
+    """The model's own settings ask for greedy answers."""
+    assert complete(site, model, temperature=None) == greedy
+    assert complete(site, model, temperature=2, top_p=1e-6) == greedy
+    assert len({greedy, *(complete(site, model, temperature=2, seed=seed) for seed in (1, 2))}) == 3
+    assert complete(site, model) == greedy
 
 
 def test_transformers_serve_answers_as_transformers_does_and_loses_no_request_when_it_is_killed(sites, tmp_path):
@@ -142,6 +178,7 @@ def test_transformers_serve_answers_as_transformers_does_and_loses_no_request_wh
         assert complete(paris, "tiny", stop=[stop], stream=is_stream) == answer.partition(stop)[0]
     ignored = post(berlin, "tiny", n=2)
     assert (ignored.status_code, "would ignore it" in ignored.text) == (400, True)
+    check_sampling(berlin, "tiny", answer)
 
     worker = find_worker(berlin, "transformers-serve tiny:1")
     with asked_all_the_time([berlin, paris], {"tiny": answer}) as wait_for_more:
@@ -156,3 +193,18 @@ def test_transformers_serve_answers_as_transformers_does_and_loses_no_request_wh
     berlin.cli("model", "unload", "tiny")
     wait_for(lambda: not any(process.is_running() for process in (worker, *second)), 60, of=sites)
     assert not [*(berlin.state_dir / "engines/unpacked").glob(f"*-{worker.pid}-*")]
+    assert berlin.cli("model", "logs", "tiny").stdout.count("is started again") == 1, "this end was planned"
+
+
+def test_continuous_batching_samples_as_asked_and_takes_only_the_memory_for_texts(sites, tmp_path):
+    berlin = sites[0]
+    torch.manual_seed(0)
+    folder = save_folder(tmp_path / "batched")
+    options = "--engine", "transformers", "--engine-option", "continuous-batching"
+    berlin.cli("model", "push", str(folder), *options, timeout_s=300)
+    answer = "".join(continue_with(AutoModelForCausalLM.from_pretrained(folder)))
+    check_sampling(berlin, "batched", answer)
+    assert complete(berlin, "batched", stop=[answer[6:9]]) == answer.partition(answer[6:9])[0]
+    engine = find_worker(berlin, "transformers-serve batched:1").children(recursive=True)
+    assert max(process.memory_info().rss for process in engine) < TEXT_BYTES + (2 << 30)  # PyTorch takes the rest
+    berlin.cli("model", "unload", "batched")

@@ -110,3 +110,9 @@ def test_a_site_that_only_waits_for_files_is_not_said_to_refuse(agent, atoll, re
     jobs = AdminCode(SimpleNamespace(site=site), None, None, None, None)._jobs([machine])
     agent.post = lambda *_: {"digest": DIGEST, "jobs": jobs}
     assert f"cancer-1: {said}: {reason}" in atoll("code", "approve", DIGEST).out
+
+
+@pytest.mark.parametrize(("state", "said"), [("ready", "serves it"), ("loading", "will load it")])
+def test_a_model_is_said_to_be_served_only_once_it_has_loaded(agent, atoll, state, said):
+    agent.post = lambda *_: {"digest": DIGEST, "jobs": [], "models": [{"name": "scan", "version": "1", "state": state}]}
+    assert f"scan:1: this site {said}" in atoll("code", "approve", DIGEST).out

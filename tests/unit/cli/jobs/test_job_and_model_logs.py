@@ -52,6 +52,8 @@ def test_silence_is_told(printed, atoll):
 def test_an_empty_log_of_a_model_says_where_its_code_runs(monkeypatch, atoll):
     sites = [{"name": "a", "state": "refused"}, {"name": "b", "state": "ready"}]
     rows = [{"name": "reader", "is_code": True, "sites": sites}, {"name": "double", "is_code": False, "sites": sites}]
+    rows += [{"name": "chat", "engine": "vllm", "sites": sites}, {"name": "small", "kind": "gguf", "sites": sites}]
+    rows += [{"name": "law", "base": "chat:1", "sites": sites}]
 
     class Agent:
         def get(self, path):
@@ -60,4 +62,7 @@ def test_an_empty_log_of_a_model_says_where_its_code_runs(monkeypatch, atoll):
     monkeypatch.setattr(job_and_model_logs, "admin_client", lambda _: Agent())
     assert "at this site. It runs at b; each" in atoll("model", "logs", "reader").out
     assert "double is not Python code" in atoll("model", "logs", "double").out
+    for name in ("chat", "small"):
+        assert "engine has printed nothing at this site. It runs at b" in atoll("model", "logs", name).out
+    assert atoll("model", "logs", "law").out.endswith("the log of its base: atoll model logs chat\n")
     assert "there is no model 'raeder'" in atoll("model", "logs", "raeder").err

@@ -59,6 +59,7 @@ class EngineProcess:
         self._has_ended = threading.Event()
         self._starting = threading.Lock()
         self._is_loading = False
+        self.is_stopped_for_good = False
         self._lines: deque[str] = deque(maxlen=LINES_KEPT)
 
     def start(self, adapters: Sequence[Adapter] = ()) -> None:
@@ -121,6 +122,7 @@ class EngineProcess:
     def stop_for_good(self) -> None:
         """As ``stop``; the thread that would start the engine again waits for ever."""
         self._starting.acquire()
+        self.is_stopped_for_good = True
         self.stop()
 
     def await_end(self) -> bool:

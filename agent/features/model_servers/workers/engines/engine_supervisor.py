@@ -72,6 +72,8 @@ class EngineSupervisor:
                 self._process.stop()
                 continue
             self._gate.close()
+            if self._process.is_stopped_for_good:
+                return
             self._report_end(trouble)
             ends = 0 if time.monotonic() > started_at + STEADY_S else ends + 1
             time.sleep(RESTART.pause_s(ends))

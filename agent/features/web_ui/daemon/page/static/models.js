@@ -141,7 +141,8 @@ function showAll(place, site) {
         const coming = told.rollouts.find((each) => each.model === name && !each.is_stopped && each.established !== each.version);
         const others = one.versions.length > 1 ? ` and ${one.versions.length - 1} more` : "";
         const versions = coming ? `rollout ${coming.previous} → ${coming.version}` : `version ${one.shown.version}${others}`;
-        setText(version, `${KINDS[one.shown.kind] ?? one.shown.kind}, ${versions}${one.shown.is_on_request ? ", loaded on request" : ""}`);
+        const remark = one.versions.every((each) => each.is_retired) ? ", removed" : one.shown.is_on_request ? ", loaded on request" : "";
+        setText(version, `${KINDS[one.shown.kind] ?? one.shown.kind}, ${versions}${remark}`);
         const now = one.letters + Object.values(one.others);
         if (drawn !== now) where.replaceChildren(siteMap(one.letters, told.sites, one.name, one.others));
         drawn = now;
