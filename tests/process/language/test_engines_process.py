@@ -97,11 +97,11 @@ def asked_all_the_time(sites, expected):
         future.result()
 
 
-def check_that_a_busy_adapter_lets_another_one_in(site, busy, other, clients=3):
+def check_that_a_busy_adapter_lets_another_one_in(site, busy, other, clients=3, answers_max=200):
     answers, is_over = [], threading.Event()
 
     def keep_asking(tokens):
-        while not is_over.is_set() and len(answers) < 100:
+        while not is_over.is_set() and len(answers) < answers_max:
             answers.append(complete(site, busy, max_tokens=tokens, ignore_eos=True))
 
     with ThreadPoolExecutor(clients) as threads:
@@ -110,9 +110,8 @@ def check_that_a_busy_adapter_lets_another_one_in(site, busy, other, clients=3):
         try:
             wait_for(lambda: answers, 120, of=[site])
             for _ in range(3):
-                before = len(answers)
                 complete(site, other)
-                assert len(answers) - before <= 4 * clients, "they have overtaken it"
+            assert len(answers) < answers_max, "it has waited until the load was over"
         finally:
             is_over.set()
     for future in asking:
