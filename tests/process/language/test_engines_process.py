@@ -160,7 +160,8 @@ def check_sampling(site, model, greedy):
     assert complete(site, model, temperature=None) == greedy
     assert complete(site, model, temperature=2, top_p=1e-6) == greedy
     assert len({greedy, *(complete(site, model, temperature=2, seed=seed) for seed in (1, 2))}) == 3
-    assert complete(site, model) == greedy
+    assert complete(site, model, temperature=1e-45) == complete(site, model) == greedy
+    assert post(site, model, max_tokens=0).status_code == 400
 
 
 def test_transformers_serve_answers_as_transformers_does_and_loses_no_request_when_it_is_killed(sites, tmp_path):

@@ -218,10 +218,10 @@ def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -
     if (messages is None) == ("prompt" not in given):
         raise UsageError("the request needs either messages (a list) or prompt (a text)")
     echoes = _echoes(given)
-    tokens_max = _number(given, "max_completion_tokens", 1, 1 << 31, is_integer=True)
+    tokens_max = read_number(given, "max_completion_tokens", 1, 1 << 31, is_integer=True)
     if tokens_max is None:
-        tokens_max = _number(given, "max_tokens", 0 if echoes else 1, 1 << 31, is_integer=True)
-    seed = _number(given, "seed", -(1 << 63), (1 << 64) - 1, is_integer=True)
+        tokens_max = read_number(given, "max_tokens", 0 if echoes else 1, 1 << 31, is_integer=True)
+    seed = read_number(given, "seed", -(1 << 63), (1 << 64) - 1, is_integer=True)
     return TextRequest(
         messages,
         _prompt(given.get("prompt", "")),
@@ -233,7 +233,7 @@ def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -
         _logprobs(given),
         _flag(given, "stream", default=True),
         read_tools(given),
-        int(_number(given, "n", 1, CHOICES_MAX, is_integer=True) or 1),
+        int(read_number(given, "n", 1, CHOICES_MAX, is_integer=True) or 1),
         _template_options(given),
         given,
         _flag(given, "continue_final_message", default=True) and _is_begun(messages),
@@ -298,23 +298,24 @@ def _sampling(given: Mapping[str, Any]) -> Sampling:
         "frequency_penalty": (-2, 2),
         "presence_penalty": (-2, 2),
     }
-    found = {name: _number(given, name, *ends) for name, ends in ranges.items()}
+    found = {name: read_number(given, name, *ends) for name, ends in ranges.items()}
     if found["min_p"] is None:
         found["min_p"] = MIN_P
-    top_k = _number(given, "top_k", -1, 1 << 31, is_integer=True)
+    top_k = read_number(given, "top_k", -1, 1 << 31, is_integer=True)
     return Sampling(
         top_k=max(0, int(top_k or 0)),  # other APIs write -1 for all tokens
-        logit_bias=_biases(given.get("logit_bias", {})),
+        logit_bias=read_biases(given.get("logit_bias", {})),
         **{name: value for name, value in found.items() if value is not None},
     )
 
 
-def _biases(value: Any) -> tuple[tuple[int, float], ...]:
+def read_biases(value: Any) -> tuple[tuple[int, float], ...]:
+    """Return the tokens of ``logit_bias``, each with its bias; raises ``UsageError`` for anything else."""
     if not isinstance(value, dict) or len(value) > BIASES_MAX:
         raise UsageError(f"logit_bias is not an object with at most {BIASES_MAX} tokens")
     if wrong := [name for name in value if not re.fullmatch(r"\d{1,9}", name)]:
         raise UsageError(f"logit_bias has {wrong[0]!r:.40}, which is not the number of a token")
-    return tuple((int(name), _number(value, name, -100, 100) or 0.0) for name in value)
+    return tuple((int(name), read_number(value, name, -100, 100) or 0.0) for name in value)
 
 
 def _template_options(given: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -378,9 +379,10 @@ def _part(part: Any, where: str) -> str:
     return text
 
 
-def _number(
+def read_number(
     given: Mapping[str, Any], name: str, least: float, most: float, *, is_integer: bool = False
 ) -> float | None:
+    """Return a field of a request, or None if it is missing; raises ``UsageError`` if it is out of range."""
     value = given.get(name)
     if value is None:
         return None
@@ -446,13 +448,13 @@ def _schema(value: Any) -> str | None:
 
 def _logprobs(given: Mapping[str, Any]) -> int | None:
     """Return the number of alternatives: chat completions have a flag and a number, completions a number."""
-    found = _number(given, "top_logprobs", 0, LOGPROBS_MAX, is_integer=True)
+    found = read_number(given, "top_logprobs", 0, LOGPROBS_MAX, is_integer=True)
     if "messages" not in given:
         if found:
             raise UsageError("top_logprobs is for chat completions", mend=f"send logprobs: {found}")
         if given.get("logprobs", False) is False:
             return None
-        return int(_number(given, "logprobs", 0, LOGPROBS_MAX, is_integer=True) or 0)
+        return int(read_number(given, "logprobs", 0, LOGPROBS_MAX, is_integer=True) or 0)
     if _flag(given, "logprobs", default=False):
         return int(found or 0)
     if found:

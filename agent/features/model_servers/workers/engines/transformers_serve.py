@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import psutil
 
+from agent.features.language.logic.text_request import read_number
 from agent.features.model_servers.drivers.model_server_client import Software
 from agent.features.model_servers.logic.engine_options import list_flags
 from agent.features.model_servers.workers.engines.engine import Adapter
@@ -97,10 +98,9 @@ class TransformersServe(FolderEngine):
         _refuse_field(request, "frequency_penalty", 0, "would apply a much stronger penalty of another kind")
         if self._is_continuous or "messages" not in request:
             _refuse_field(request, "logit_bias", {}, "would ignore it")
-        if biases := request.pop("logit_bias", None):
-            request["logit_bias"] = _read_biases(biases)
         if "generation_config" in request:
             raise UsageError("generation_config is not supported", why="it could make the engine load other files")
+        self._sampling.correct_values(request)
         request["generation_config"] = self._sampling.describe(request)
         given = request.get("chat_template_kwargs") or {}
         if not isinstance(given, dict) or given.keys() - _TEMPLATE_SWITCHES:
@@ -108,6 +108,7 @@ class TransformersServe(FolderEngine):
         request.pop("cache_salt", None)  # it would refuse that, and keeps no prompt without continuous batching
         if (limit := request.pop("max_completion_tokens", None)) is not None:
             request["max_tokens"] = limit
+        read_number(request, "max_tokens", 1, 1 << 31, is_integer=True)
 
 
 def _refuse_field(request: dict[str, Any], name: str, neutral: object, why: str) -> None:
@@ -118,12 +119,3 @@ def _refuse_field(request: dict[str, Any], name: str, neutral: object, why: str)
             why=f"transformers serve {why}",
             mend="leave it out, or serve the model with another engine",
         )
-
-
-def _read_biases(biases: object) -> dict[str, float]:
-    """It answers a whole number with status 500."""
-    if isinstance(biases, dict) and all(
-        token.isdecimal() and isinstance(bias, int | float) for token, bias in biases.items()
-    ):
-        return {token: float(bias) for token, bias in biases.items()}
-    raise UsageError("logit_bias must have a number for each token's ID", mend='write it as {"504": -100}')

@@ -5,10 +5,15 @@ import json
 import pytest
 
 from agent.features.model_servers.workers.engines.transformers_sampling import Sampling
-from agent.foundation.errors import Malformed
+from agent.foundation.errors import Malformed, UsageError
 
 CREATIVE = {"do_sample": True, "temperature": 0.6, "top_k": 20, "top_p": 0.9}
 PLAIN = {"temperature": 1.0, "top_k": 50, "top_p": 1.0}
+
+
+@pytest.fixture(autouse=True)
+def _config(tmp_path):
+    (tmp_path / "config.json").write_text('{"vocab_size": 1000}')
 
 
 @pytest.mark.parametrize(
@@ -42,3 +47,23 @@ def test_a_damaged_file_is_named(tmp_path):
     (tmp_path / "generation_config.json").write_text("[")
     with pytest.raises(Malformed, match=r"generation_config\.json"):
         Sampling(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "asked",
+    [
+        *({"temperature": value} for value in (-1, 2.5, [1], "1", True)),
+        {"top_p": -1},
+        {"seed": 1 << 64},
+        *({"logit_bias": value} for value in ({"1000": 5}, {"504": 1e39}, {"x": 1}, [504])),
+    ],
+)
+def test_a_value_that_the_engine_mishandles_is_refused(tmp_path, asked):
+    with pytest.raises(UsageError):
+        Sampling(tmp_path).correct_values(asked)
+
+
+def test_a_tiny_temperature_is_greedy_and_biases_are_floats(tmp_path):
+    request = {"temperature": 1e-45, "logit_bias": {"999": -100}}
+    Sampling(tmp_path).correct_values(request)
+    assert json.dumps(request) == '{"temperature": 0, "logit_bias": {"999": -100.0}}'
