@@ -106,6 +106,8 @@ MODELS_EVERY_S = 10.0
 """The resolution of the plots on the page."""
 METRICS_TIMEOUT_S = 0.25
 """How long ``/metrics`` waits for the metrics of the control process."""
+FIRST_METRICS_TIMEOUT_S = 3.0
+"""The same while there are no earlier ones, so that all would be missing. Prometheus waits 10 s."""
 FROZEN_EVERY = 1000
 """Each time the view has grown by this many entries, they are hidden from the garbage collector.
 
@@ -146,6 +148,7 @@ class ControlChannel:
         """Replies that are awaited, by number of the call."""
         self._metrics_reply: asyncio.Future[str] | None = None
         self._last_metrics = ""
+        self._first_metrics_due_at = 0.0
         self._reported_view: ViewInUse | None = None
         """What the control process knows of the view in use."""
         self._tokens: dict[int, tuple[TokenAuthenticator, dict[str, ApplicationEntry]]] = {}
@@ -552,9 +555,12 @@ class ControlChannel:
         reply = self._metrics_reply
         if reply is None:
             reply = self._metrics_reply = asyncio.get_running_loop().create_future()
+            if not self._last_metrics:
+                self._first_metrics_due_at = monotonic_s() + FIRST_METRICS_TIMEOUT_S
             with contextlib.suppress(Busy, Unreachable):
                 self._channel.post(FROM_GATEWAY.pack(MetricsAsked()))
-        await asyncio.wait({reply}, timeout=METRICS_TIMEOUT_S)
+        first_s = 0.0 if self._last_metrics else self._first_metrics_due_at - monotonic_s()
+        await asyncio.wait({reply}, timeout=max(METRICS_TIMEOUT_S, first_s))
         return self._last_metrics
 
     async def report(self) -> None:

@@ -86,6 +86,16 @@ async def test_metrics_are_asked_for_once_for_all_who_read_them(rig: Rig) -> Non
     assert await again == "x 2\n"
 
 
+async def test_the_first_reader_waits_for_a_busy_control_process(rig: Rig) -> None:
+    first = asyncio.create_task(rig.control.control_metrics())
+    assert await rig.asked() == MetricsAsked()
+    await asyncio.sleep(1)
+    await rig.say(ControlMetrics("x 1\n"))
+    assert await first == "x 1\n"
+    async with asyncio.timeout(1):
+        assert await rig.control.control_metrics() == "x 1\n"
+
+
 async def test_a_control_process_that_stands_still_costs_readers_little(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
