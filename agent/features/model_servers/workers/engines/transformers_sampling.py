@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from agent.features.language.logic.text_request import read_biases, read_number
 from agent.foundation.errors import Malformed, UsageError
+from agent.foundation.text_file_encoding import decode_text
 
 _GENERATION: Final = "generation_config.json"
 _DEFAULTS: Final = {"do_sample": False, "temperature": 1.0, "top_k": 50, "top_p": 1.0}
@@ -68,7 +69,8 @@ class Sampling:
 
 def _read_object(file: Path) -> dict[str, Any]:
     try:
-        content = json.loads(file.read_bytes())  # as transformers does: some configurations have Infinity
+        # Not orjson: some configurations have Infinity.
+        content = json.loads(decode_text(file.read_bytes(), file.name, Malformed))
     except (ValueError, RecursionError):
         content = None
     if not isinstance(content, dict):
