@@ -12,6 +12,7 @@ import asyncio
 import http.client
 import socket
 import ssl
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -51,6 +52,9 @@ FIRST_TRY_S = 5.0
 HINT_TIMEOUT_S = 5.0
 """For an address from multicast DNS: it is on this network, or false."""
 NO_CONNECTION = "no connection in time"
+DROPS_MAX, DROP_PAUSE_S = 3, 0.5
+"""A site that many strangers call at once drops some connections before anything was asked. Those are tried again."""
+_DROPS = (ConnectionResetError, BrokenPipeError, ssl.SSLEOFError)
 
 T = TypeVar("T")
 Place = tuple[str, int]
@@ -163,6 +167,16 @@ def _attempts(
     for route, failure in list(failures.items()):
         if timeout_s > first_s and failure.why == NO_CONNECTION and not route.is_hint:
             yield route, timeout_s - first_s
+    yield from ((route, first_s) for route in _dropped_routes(failures))
+
+
+def _dropped_routes(failures: Mapping[Route, AtollError]) -> Iterator[Route]:
+    """Each route whose latest connection was dropped, after a pause. ``failures`` changes meanwhile."""
+    for _ in range(DROPS_MAX):
+        for route, failure in list(failures.items()):
+            if isinstance(failure, Unreachable) and isinstance(failure.__cause__, _DROPS) and not route.is_hint:
+                time.sleep(DROP_PAUSE_S)
+                yield route
 
 
 def kept_seeds(worked: Route, others: Iterable[Place]) -> tuple[str, ...]:

@@ -244,6 +244,21 @@ def test_when_no_seed_answers_each_is_named_with_its_reason(issuer: Issuer, join
     assert not (tmp_path / "state" / "identity" / "chain.pem").exists()
 
 
+@pytest.mark.parametrize(("drops", "code"), [(join_client.DROPS_MAX, 0), (join_client.DROPS_MAX + 1, 1)])
+def test_a_connection_that_a_busy_issuer_drops_is_tried_again(listening, join, monkeypatch, drops, code):
+    real, dropped = join_client._secured, []
+
+    def drop_at_first(*arguments):
+        if len(dropped) < drops:
+            dropped.append(arguments)
+            raise ConnectionResetError
+        return real(*arguments)
+
+    monkeypatch.setattr(join_client, "_secured", drop_at_first)
+    monkeypatch.setattr(join_client, "DROP_PAUSE_S", 0.0)
+    assert join(listening.token()).code == code
+
+
 def test_a_server_without_tls_is_told(issuer: Issuer, join: Join) -> None:
     with socket.create_server(("127.0.0.1", issuer.port)) as listener:
 
