@@ -110,7 +110,7 @@ def blobs_at(site):
 
 
 def test_a_publisher_pushes_and_asks_with_only_an_invitation_and_is_named_in_the_log(fleet, dana):
-    hub, _, shop, _ = fleet
+    hub, spare, shop, _ = fleet
     assert dana.json("model", "push", DOUBLE, "--name", "dana-double", "--sites", "shop")["ready"]
     assert shop.model("dana-double", "1")["state"] == "ready"
     assert "[[2.0,6.0]]" in dana.cli("infer", "dana-double", "x=[[1,3]]", "--json").stdout.replace(" ", "").replace(
@@ -120,10 +120,12 @@ def test_a_publisher_pushes_and_asks_with_only_an_invitation_and_is_named_in_the
     assert dana.json("stream", "counts", "--fleet")["silent"] == {}
     assert dana.json("rollout", "status")["rollouts"] == []
     assert "dana-double" in dana.cli("model", "status").stdout
-    commands = hub.json("audit", "report")["commands"]
-    assert [row["by"].split(" (")[0] for row in commands if "deployment dana-double" in row["command"]] == [
-        "publisher dana"
-    ]
+
+    def find_authors():  # a login goes on to its second site if the first is slow
+        commands = [row for site in (hub, spare) for row in site.json("audit", "report").get("commands", ())]
+        return [row["by"].split(" (")[0] for row in commands if "deployment dana-double" in row["command"]]
+
+    assert wait_for(find_authors, 30, "the push is in an audit log", [hub, spare]) == ["publisher dana"]
 
 
 def test_a_publisher_neither_changes_nor_asks_the_models_of_others(fleet, dana):
