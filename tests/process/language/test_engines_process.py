@@ -97,6 +97,15 @@ def asked_all_the_time(sites, expected):
         future.result()
 
 
+def kill_server_and_await_the_next(site, models):
+    """Answers alone do not show that it is back, since the other site gives them too."""
+    worker = find_worker(site, "gguf base:1")
+    (server,) = worker.children()
+    server.kill()
+    wait_for(lambda: set(worker.children()) - {server}, 60, "the next server starts", [site])
+    wait_for(lambda: all(site.model(name, "1")["state"] == "ready" for name in models), 120, of=[site])
+
+
 def check_that_a_busy_adapter_lets_another_one_in(site, busy, other, clients=3, answers_max=200):
     answers, is_over = [], threading.Event()
 
@@ -151,7 +160,7 @@ def test_adapters_share_their_base_answer_as_peft_does_and_outlast_its_server(si
         )
         wait_for_more()
         for site in (munich, berlin):
-            find_worker(site, "gguf base:1").children()[0].kill()
+            kill_server_and_await_the_next(site, expected)
             wait_for_more()
 
 
