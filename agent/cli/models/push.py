@@ -388,7 +388,7 @@ def _warn_of_missed_sites(client: AdminClient, published: _Published, deployment
         _warn_of_absent_sites(client, version, deployment, expected)
     elif unknown := _find_unknown_sites(client, deployment):
         names = abridged([*map(repr, unknown)], NAMES_SHOWN_MAX)
-        note(f"atoll: no site {names} is known; it serves the adapter once it joins and serves the base")
+        note(f"atoll: no site {names} is known; a site serves the adapter once it has joined and serves the base")
     elif not published.expected:
         note(f"atoll: none of its sites serves its base {version.base} now; it is loaded wherever one does")
     if (version.kind.packages or version.kind.runs_library or version.base) and published.lacking:

@@ -279,7 +279,7 @@ def _refusal(client: AdminClient, place: ModelAtSite, model: str) -> AtollError:
         mend = "until then, that site forwards requests to the sites that serve the model"
     elif "does not fit its Python" in reason:
         # Installing the package there may be impossible: its version need not exist for that Python.
-        mend = "make the model with the package versions that this site has, and push it from a site that lacks them"
+        mend = "make the model with the package versions of that site, and push it at a site that lacks them"
     elif any(words in reason for words in ("lacks the package", "is not installed here", "needs PyTorch")):
         mend = "install it there, into the agent's environment, and restart the agent"
     elif "does not have the task" in reason:

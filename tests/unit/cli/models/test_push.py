@@ -117,7 +117,7 @@ def test_a_refusal_is_told_with_its_reason_at_once(canned: "CannedSite", push: P
 def test_a_site_with_another_python_is_not_told_to_install_what_may_not_exist_for_it(canned, push):
     reason = "this site lacks the package scikit-learn==1.10.0 (it has 1.9.1), and x.whl does not fit its Python"
     canned.model_states = [("refused", reason)]
-    assert "try: make the model with the package versions that this site has" in push("--sites", "berlin").err
+    assert "try: make the model with the package versions of that site" in push("--sites", "berlin").err
 
 
 def test_code_is_approved_here_and_other_operators_are_waited_for_by_nobody(

@@ -6,12 +6,10 @@ run as one batch. Later ones join them only while no other adapter waits. The ba
 """
 
 import threading
-import time
 from collections.abc import Callable
 
-from agent.features.model_servers.workers.engines.request_gate import LOOK_S
-from agent.workers.runtime.exceptions import Terminated
-from agent.workers.runtime.request_state import SILENCE_S, Work
+from agent.features.model_servers.workers.engines.request_gate import LOOK_S, HeldRequest
+from agent.workers.runtime.request_state import Work
 
 
 class AdapterTurns:
@@ -36,16 +34,12 @@ class AdapterTurns:
         with self._lock:
             self._waiting[id(work)] = work.ring.key
             self._admit()
-        keepalive_at = time.monotonic() + SILENCE_S
+        held = HeldRequest(work, keep_alive)
         while True:
             with self._lock:
                 if self._lock.wait_for(lambda: id(work) in self._running, LOOK_S):
                     return
-            if work.is_over:
-                raise Terminated("the request is over")
-            if time.monotonic() >= keepalive_at:
-                keep_alive()
-                keepalive_at = time.monotonic() + SILENCE_S
+            held.go_on_waiting()
 
     def give_back(self, work: Work) -> None:
         """Note that the engine no longer has the request, or will not get it. It may be called again."""

@@ -13,6 +13,22 @@ LOOK_S: Final = 0.05
 """A request that is held back notices its deadline this late."""
 
 
+class HeldRequest:
+    """A request that may not go to its engine yet."""
+
+    def __init__(self, work: Work, keep_alive: Callable[[], None]) -> None:
+        self._work, self._keep_alive = work, keep_alive
+        self._keepalive_at = time.monotonic() + SILENCE_S
+
+    def go_on_waiting(self) -> None:
+        """Tell the gateway in time that the request still waits; raise ``Terminated`` if it is over."""
+        if self._work.is_over:
+            raise Terminated("the request is over")
+        if time.monotonic() >= self._keepalive_at:
+            self._keep_alive()
+            self._keepalive_at = time.monotonic() + SILENCE_S
+
+
 class RequestGate:
     """The way to one engine; any thread may call it."""
 
@@ -38,7 +54,7 @@ class RequestGate:
             Terminated: the request is over.
             Unreachable: it is to go to another site.
         """
-        keepalive_at = time.monotonic() + SILENCE_S
+        held = HeldRequest(work, keep_alive)
         while True:
             with self._lock:
                 if self._is_open and self.starts > after and time.monotonic() >= self._drain_until and is_ready():
@@ -47,11 +63,7 @@ class RequestGate:
                 if why := self._released.get(work.ring.key):
                     raise Unreachable(why, mend="ask again")
                 self._lock.wait(LOOK_S)
-            if work.is_over:
-                raise Terminated("the request is over")
-            if time.monotonic() >= keepalive_at:
-                keep_alive()
-                keepalive_at = time.monotonic() + SILENCE_S
+            held.go_on_waiting()
 
     def is_open_for(self, start: int) -> bool:
         """Whether the engine that has started as this one in turn still takes requests."""

@@ -19,13 +19,13 @@ _GENERATION: Final = "generation_config.json"
 _DEFAULTS: Final = {"do_sample": False, "temperature": 1.0, "top_k": 50, "top_p": 1.0}
 """Those of transformers."""
 _WITH_EFFECT: Final = {"do_sample": True, "temperature": 0.5, "top_k": 50, "top_p": 0.5}
-"""No request gets these values."""
+"""They only make continuous batching apply these settings at all. Each request brings its own values."""
 _TEMPERATURE_MIN: Final = 1e-5
 """A lower one is as good as greedy, and may overflow the logits, which ends the engine."""
 _TOKENS: Final = ("bos_token_id", "eos_token_id", "pad_token_id", "decoder_start_token_id")
 
 
-class Sampling:
+class TransformersSampling:
     """The sampling of one model."""
 
     def __init__(self, folder: Path) -> None:
@@ -39,7 +39,7 @@ class Sampling:
         else:  # transformers takes them from the model's configuration
             self._settings = {name: part[name] for part in parts for name in _TOKENS if part.get(name) is not None}
 
-    def allow_in_batches(self) -> None:
+    def prepare_continuous_batching(self) -> None:
         """Rewrite the model's file, so that continuous batching applies each request's settings."""
         self._file.unlink(missing_ok=True)
         self._file.write_text(json.dumps(self._settings | _WITH_EFFECT))
@@ -53,10 +53,14 @@ class Sampling:
         read_number(request, "seed", -(1 << 63), (1 << 63) - 1, is_integer=True)
         if biases := read_biases(request.pop("logit_bias", None) or {}):
             if (token := max(biases)[0]) >= self._vocabulary:
-                raise UsageError(f"logit_bias has the token {token}", why=f"the model has {self._vocabulary} tokens")
+                raise UsageError(
+                    f"logit_bias has the token {token}",
+                    why=f"the model has {self._vocabulary} tokens",
+                    mend="take the IDs from this model's tokenizer",
+                )
             request["logit_bias"] = {str(token): float(bias) for token, bias in biases}  # it takes no whole numbers
 
-    def describe(self, request: dict[str, Any]) -> str:
+    def make_generation_config(self, request: dict[str, Any]) -> str:
         """Return the request's ``generation_config``. The engine puts ``temperature`` and ``top_p`` on top of it."""
         own = {name: self._settings[name] for name in _DEFAULTS if self._settings.get(name) is not None}
         sampling = _DEFAULTS | own

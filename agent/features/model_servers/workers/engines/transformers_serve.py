@@ -15,7 +15,7 @@ from agent.features.model_servers.drivers.model_server_client import Software
 from agent.features.model_servers.logic.engine_options import list_flags
 from agent.features.model_servers.workers.engines.engine import Adapter
 from agent.features.model_servers.workers.engines.folder_engine import FolderEngine
-from agent.features.model_servers.workers.engines.transformers_sampling import Sampling
+from agent.features.model_servers.workers.engines.transformers_sampling import TransformersSampling
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK, check_task
 from agent.wire.worker_settings import EngineSettings
@@ -58,9 +58,9 @@ class TransformersServe(FolderEngine):
         if self.task != GENERATE:
             raise UsageError("transformers serve only generates text", mend="push the model without --engine")
         self._is_continuous = _CONTINUOUS in self.options or f"--{_CONTINUOUS}" in settings.options
-        self._sampling = Sampling(self.model_folder)
+        self._sampling = TransformersSampling(self.model_folder)
         if self._is_continuous:
-            self._sampling.allow_in_batches()
+            self._sampling.prepare_continuous_batching()
 
     def list_arguments(self, socket: Path) -> list[str]:  # noqa: ARG002 - it has a port
         """As ``FolderEngine.list_arguments``."""
@@ -101,7 +101,7 @@ class TransformersServe(FolderEngine):
         if "generation_config" in request:
             raise UsageError("generation_config is not supported", why="it could make the engine load other files")
         self._sampling.correct_values(request)
-        request["generation_config"] = self._sampling.describe(request)
+        request["generation_config"] = self._sampling.make_generation_config(request)
         given = request.get("chat_template_kwargs") or {}
         if not isinstance(given, dict) or given.keys() - _TEMPLATE_SWITCHES:
             raise UsageError(f"chat_template_kwargs can have only {' and '.join(_TEMPLATE_SWITCHES)} for this model")

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from agent.features.model_servers.workers.engines.transformers_sampling import Sampling
+from agent.features.model_servers.workers.engines.transformers_sampling import TransformersSampling
 from agent.foundation.errors import Malformed, UsageError
 
 CREATIVE = {"do_sample": True, "temperature": 0.6, "top_k": 20, "top_p": 0.9}
@@ -30,15 +30,15 @@ def _config(tmp_path):
 )
 def test_a_request_samples_as_it_asks_or_else_as_its_model_does(tmp_path, own, asked, expected):
     (tmp_path / "generation_config.json").write_text(json.dumps(own))
-    sampling = Sampling(tmp_path)
-    sampling.allow_in_batches()
-    assert json.loads(sampling.describe(asked)) == expected
+    sampling = TransformersSampling(tmp_path)
+    sampling.prepare_continuous_batching()
+    assert json.loads(sampling.make_generation_config(asked)) == expected
 
 
 def test_a_model_without_the_file_keeps_its_end_of_text(tmp_path):
     config = {"bos_token_id": 1, "eos_token_id": None, "text_config": {"eos_token_id": [2, 3]}}
     (tmp_path / "config.json").write_text(json.dumps(config))
-    Sampling(tmp_path).allow_in_batches()
+    TransformersSampling(tmp_path).prepare_continuous_batching()
     written = json.loads((tmp_path / "generation_config.json").read_text())
     assert (written["bos_token_id"], written["eos_token_id"], written["do_sample"]) == (1, [2, 3], True)
 
@@ -46,7 +46,7 @@ def test_a_model_without_the_file_keeps_its_end_of_text(tmp_path):
 def test_a_damaged_file_is_named(tmp_path):
     (tmp_path / "generation_config.json").write_text("[")
     with pytest.raises(Malformed, match=r"generation_config\.json"):
-        Sampling(tmp_path)
+        TransformersSampling(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -60,10 +60,10 @@ def test_a_damaged_file_is_named(tmp_path):
 )
 def test_a_value_that_the_engine_mishandles_is_refused(tmp_path, asked):
     with pytest.raises(UsageError):
-        Sampling(tmp_path).correct_values(asked)
+        TransformersSampling(tmp_path).correct_values(asked)
 
 
 def test_a_tiny_temperature_is_greedy_and_biases_are_floats(tmp_path):
     request = {"temperature": 1e-45, "logit_bias": {"999": -100}}
-    Sampling(tmp_path).correct_values(request)
+    TransformersSampling(tmp_path).correct_values(request)
     assert json.dumps(request) == '{"temperature": 0, "logit_bias": {"999": -100.0}}'
