@@ -19,6 +19,9 @@ from tests.runner.tiers import read_files
 # Before PyTorch and numpy are loaded. Their threads wait for each other by spinning, which on cores that other tests
 # use as well takes many times the CPU time of the work. Forked trainers, which choose their own number, sleep instead.
 os.environ |= {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1", "OMP_WAIT_POLICY": "PASSIVE"}
+# Before gRPC is loaded. Once a test has used it, it would start its threads again in each forked child, and abort the
+# child when that closes the descriptors that it has inherited.
+os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 os.environ["PATH"] = f"{os.environ.get('PATH', os.defpath)}:{LAUNCHERS}"
 
 settings.register_profile(
