@@ -19,8 +19,9 @@ from typing import Final
 from agent.drivers.system.compiler_lookup import COMPILER_PATH
 from agent.drivers.system.linux_calls import pidfd_open
 
-_TOOLCHAIN: Final = ("/sbin/ldconfig", "/usr/libexec/gcc", "/usr/include", "/usr/local/include")
-"""Triton asks ``ldconfig`` for the driver's library. The rest of GCC and Triton's ``ptxas`` are among libraries."""
+_TOOLCHAIN: Final = ("/sbin/ldconfig", "/sbin/ldconfig.real", "/usr/libexec/gcc", "/usr/include", "/usr/local/include")
+"""Triton asks ``ldconfig`` for the driver's library; on Ubuntu, that is a script which starts ``ldconfig.real``. The
+rest of GCC and Triton's ``ptxas`` are among libraries."""
 
 
 def toolchain_paths() -> list[Path]:

@@ -15,6 +15,8 @@ from typing import Final
 
 import onnxruntime as ort
 
+from agent.workers.sandbox.gpu_files import libraries_in
+
 _PROVIDERS: Final = Path(ort.__file__).parent / "capi"
 _CUDNN: Final = "libcudnn.so.9"
 """Convolutions need it; ONNX Runtime loads it when the first one runs."""
@@ -27,6 +29,19 @@ def load() -> None:
     # It prints what is missing, which ``missing`` reports instead.
     with contextlib.redirect_stdout(io.StringIO()):
         ort.preload_dlls()
+    _load_compiler_builtins()
+
+
+def _load_compiler_builtins() -> None:
+    """Load the second half of NVRTC, which in CUDA 13.0 does not look for it in its own folder.
+
+    cuDNN compiles its kernels for attention with NVRTC, and ONNX Runtime prefers those from Hopper on.
+    """
+    for library in libraries_in(Path("/proc/self/maps").read_text(errors="replace")):
+        if library.name.startswith("libnvrtc.so"):
+            for builtins in library.parent.glob("libnvrtc-builtins.so.*"):
+                with contextlib.suppress(OSError):  # only models with attention need it, and their error is reported
+                    ctypes.CDLL(str(builtins))
 
 
 @functools.cache

@@ -42,6 +42,8 @@ _MINOR: Final = re.compile(r"^Device Minor:\s*(\d+)", re.MULTILINE)
 _UUID: Final = re.compile(r"^GPU UUID:\s*(\S+)", re.MULTILINE)
 _EXCLUDED: Final = re.compile(r"^(?:GPU Excluded|Blacklisted):\s*Yes", re.MULTILINE)
 _LIBRARY: Final = re.compile(r" (/.*\.so[.\d]*)$", re.MULTILINE)
+_CACHED_DRIVER: Final = re.compile(rb"/[^\0]*/lib(?:cuda|nvidia-ml)\.so\.1(?=\0)")
+"""The dynamic loader's cache has each path as a C string."""
 
 THREADS: Final = Path("/proc/self/task")
 """Landlock has rules for folders only. What else can be written there concerns this process alone."""
@@ -121,6 +123,18 @@ def libraries_beside(loaded: Iterable[Path]) -> Sequence[Path]:
     """All libraries in the folders of these, because drivers load parts of themselves later; no other files."""
     folders = {place.parent for path in loaded for place in (path, path.resolve())}
     return tuple(path for folder in sorted(folders) for path in sorted(folder.glob("lib*.so*")) if path.is_file())
+
+
+def searched_libraries(cache: Path = Path("/etc/ld.so.cache")) -> Sequence[Path]:
+    """NVIDIA's driver wherever the dynamic loader finds it, and the libraries on ``LD_LIBRARY_PATH``.
+
+    Containers and Kubernetes nodes often have the driver in a folder of its own, such as ``/usr/local/nvidia/lib64``.
+    """
+    folders = filter(Path.is_absolute, map(Path, os.environ.get("LD_LIBRARY_PATH", "").split(os.pathsep)))
+    found = [path for folder in folders for path in sorted(folder.glob("lib*.so*"))]
+    with contextlib.suppress(OSError):
+        found += [Path(os.fsdecode(path)) for path in _CACHED_DRIVER.findall(cache.read_bytes())]
+    return tuple(path for path in found if os.access(path, os.R_OK) and path.is_file())
 
 
 def libraries_in(listing: str) -> Sequence[Path]:

@@ -1,10 +1,12 @@
 """A library that CUDA needs is named if it is missing."""
 
 import ctypes
+from pathlib import Path
 
 import pytest
 
 from agent.workers.sandbox import cuda_libraries
+from tests.stand_in_cuda import compile_c
 
 
 def test_the_first_missing_library_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -27,3 +29,12 @@ def test_a_library_that_is_there_and_cannot_be_loaded_alone_is_not_missing(monke
 
     monkeypatch.setattr(ctypes, "CDLL", load)
     assert cuda_libraries.missing() == ""
+
+
+@pytest.mark.system  # gcc
+def test_the_compiler_gets_its_builtins_although_the_loader_does_not_search_its_folder(tmp_path, monkeypatch):
+    compiler = compile_c("int compile;", tmp_path / "libnvrtc.so.99")
+    builtins = compile_c("int builtin;", tmp_path / "libnvrtc-builtins.so.99.0")
+    monkeypatch.setattr(cuda_libraries.ort, "preload_dlls", lambda: ctypes.CDLL(str(compiler)))
+    cuda_libraries.load.__wrapped__()
+    assert str(builtins) in Path("/proc/self/maps").read_text()

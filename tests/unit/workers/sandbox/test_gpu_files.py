@@ -1,10 +1,12 @@
 """Which files a worker with a GPU may open."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
 
-from agent.workers.sandbox.gpu_files import gpu_devices, readable, select_gpus
+from agent.workers.sandbox.gpu_files import gpu_devices, readable, searched_libraries, select_gpus
+from tests.stand_in_cuda import compile_c
 
 
 def devices(folder: Path, *names: str) -> None:
@@ -56,3 +58,11 @@ def test_the_folders_of_drivers_can_be_read(tmp_path: Path) -> None:
     for name in ("proc/driver/nvidia", "usr/share/vulkan", "usr/local/share"):
         (tmp_path / name).mkdir(parents=True)
     assert [path.name for path in readable(tmp_path)] == ["nvidia", "vulkan"]
+
+
+@pytest.mark.system  # gcc
+def test_the_driver_is_found_in_the_cache_that_ldconfig_writes(tmp_path, monkeypatch):
+    monkeypatch.delenv("LD_LIBRARY_PATH", raising=False)
+    driver = compile_c("int cuInit;", tmp_path / "nvidia/lib64/libcuda.so.1")
+    subprocess.run(["/sbin/ldconfig", "-X", "-C", tmp_path / "cache", driver.parent], check=True)
+    assert driver in searched_libraries(tmp_path / "cache")

@@ -9,8 +9,10 @@ from agent.drivers.system.compiler_lookup import COMPILER_PATH
 from agent.drivers.system.python_command import SOURCE_ROOT
 from agent.features.model_servers.drivers.python_installation import find_installation
 from agent.features.model_servers.workers.engines.kernel_cache import cache_variables
+from agent.wire.worker_settings import DeviceSettings
 from agent.workers.sandbox import gpu_files
 from agent.workers.sandbox.compilers import system_toolchain_paths
+from agent.workers.sandbox.device_opening import further_files
 from agent.workers.sandbox.job_network_namespace import SHARED_MEMORY
 from agent.workers.sandbox.nccl import NCCL_READS, PRIVATE_ENVIRONMENT
 from agent.workers.sandbox.sandbox import confine_isolated
@@ -65,6 +67,7 @@ def confine_engine(request: SandboxRequest) -> tuple[str, dict[str, str]]:
     installation = find_installation(Path(request.program))
     cache, cuda = Path(request.cache), os.environ.get("CUDA_HOME") or os.environ.get("CUDA_PATH") or _CUDA
     read = [*installation.paths, *system_toolchain_paths(), *map(Path, (*_READ, cuda, *request.read))]
+    read += further_files(gpu_files.searched_libraries(), DeviceSettings())
     devices, gpus = gpu_files.select_gpus(request.gpus)
     # Without a limit of the site, they get the size that Linux gives to /dev/shm.
     size = request.memory_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2

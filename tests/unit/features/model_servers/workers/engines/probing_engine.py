@@ -113,6 +113,11 @@ def reach(folder: str, port: str, pid: str) -> dict[str, object]:
     }
 
 
+def load(library: str, other: str) -> dict[str, object]:
+    """Load a library by its name, and read another file."""
+    return {"library": attempt(lambda: ctypes.CDLL(library)), "other": attempt(Path(other).read_bytes)}
+
+
 def serve(address: str) -> None:
     """Leave a child in another session. Answer each connection that names a file with its text, or end as told."""
     if not os.fork():

@@ -19,6 +19,7 @@ from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.system.python_command import code_path, module_command
 from agent.features.model_servers.workers.engines.folder_engine import OFFLINE, SANDBOX
 from agent.features.model_servers.workers.engines.kernel_cache import CACHE_BYTES_MAX
+from tests.stand_in_cuda import compile_c
 from tests.unit.virtual_time import block_until
 from tests.without_landlock import COMMAND as WITHOUT_LANDLOCK
 
@@ -156,6 +157,14 @@ def test_it_reaches_nothing_outside(site: Site, kernel: Sequence[str], user: int
         "capabilities": 0,
     }
     assert not Path("/dev/shm", site.folder.name).exists()
+
+
+@pytest.mark.system  # gcc
+def test_it_loads_a_driver_outside_the_systems_folders_and_sees_nothing_else_there(site: Site) -> None:
+    driver = compile_c("int cuInit;", site.folder / "nvidia/libcuda.so.1")
+    (other := driver.with_name("key")).touch()
+    found = result_of(site.start("load", driver.name, other, before=("env", f"LD_LIBRARY_PATH={driver.parent}")))
+    assert found == {"library": "done", "other": "ENOENT"}
 
 
 @pytest.mark.parametrize("port", [0, PORT])
