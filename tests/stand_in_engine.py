@@ -4,8 +4,9 @@ It has their command lines, routes, metrics, output and errors, as in the source
 shows what a site does with such an engine, and says nothing about the engines themselves.
 
 ``install_stand_in(folder, "vllm")`` returns the program for ``[engines.vllm]``. The words of an answer are
-``adapter=RANK`` (0 for the base), ``gpus=0,1``, ``loaded=COUNT``, ``salt=SALT`` and ``cached=0|1``, and then ``word``
-up to ``max_tokens``. A child process named ``stand-in-core`` stands for the engine's core. These variables change it:
+``adapter=RANK`` (0 for the base), ``gpus=0,1``, ``loaded=COUNT``, ``active=COUNT`` (adapters with requests),
+``salt=SALT`` and ``cached=0|1``, and then ``word`` up to ``max_tokens``. A child process named ``stand-in-core`` stands
+for the engine's core. These variables change it:
 
 - ``STAND_IN_LOAD_S``: how long it loads.
 - ``STAND_IN_TOKEN_S``: how long each word takes.
@@ -120,6 +121,8 @@ class Core:
     def __init__(self, arguments: argparse.Namespace) -> None:
         self.arguments = arguments
         self.adapters: dict[str, int] = {}
+        self.asked: list[str] = []
+        """The adapter of each request that runs or waits."""
         self.prompts: set[str] = set()
         most = arguments.max_num_seqs if IS_VLLM else arguments.max_running_requests
         self.room = min(int(most), int(os.environ.get("STAND_IN_RUNNING", most)))
@@ -144,8 +147,9 @@ class Core:
         os.kill(os.getpid(), signal.SIGKILL)
 
     @contextmanager
-    def schedule(self) -> Iterator[None]:
+    def schedule(self, adapter: str) -> Iterator[None]:
         with self.changed:
+            self.asked.append(adapter)
             self.waiting += 1
             self.changed.wait_for(lambda: self.running < self.room)
             self.waiting -= 1
@@ -154,6 +158,7 @@ class Core:
             yield
         finally:
             with self.changed:
+                self.asked.remove(adapter)
                 self.running -= 1
                 self.changed.notify()
 
@@ -266,10 +271,12 @@ class Handler(BaseHTTPRequestHandler):
         prompt = request.get("messages") or request.get("prompt") or request.get("input")
         log(f"Chat template rejected the request: {prompt}", "WARNING")  # both repeat parts of some requests
         cache_key = json.dumps([prompt, adapter, request.get("cache_salt")])
+        self.adapter = adapter
         words = [
             f"adapter={core.adapters.get(adapter, 0)}",
             f"gpus={os.environ.get('CUDA_VISIBLE_DEVICES')}",
             f"loaded={len(core.adapters)}",
+            f"active={len({*core.asked, adapter} - {'', None})}",
             f"salt={request.get('cache_salt')}",
             f"cached={int(cache_key in core.prompts)}",
         ]
@@ -288,7 +295,7 @@ class Handler(BaseHTTPRequestHandler):
             self.reply(200, make_answer(request, "".join(written), "stop") | {"usage": usage})
 
     def generate(self, words: list[str]) -> Iterator[str]:
-        with self.core.schedule():
+        with self.core.schedule(self.adapter):
             for word in words:
                 time.sleep(float(os.environ.get("STAND_IN_TOKEN_S", "0")))
                 if self.core.is_dead:

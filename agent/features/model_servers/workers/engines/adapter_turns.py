@@ -1,8 +1,8 @@
-"""Lets adapters take turns at an engine that computes for only one of them at a time.
+"""Lets adapters take turns at an engine that computes for only so many of them at a time.
 
-llama-server stays with an adapter for as long as that has a request, so a busy one would keep all others waiting. Here,
-the adapter whose request has waited longest is next. Its turn is for all the requests that it has waiting then, which
-run as one batch. Later ones join them only while no other adapter waits. The base counts as an adapter.
+Engines stay with an adapter for as long as that has a request, so busy ones would keep all others waiting, and the
+engine's queue would make it seem full. Here, the adapter whose request has waited longest is next. Its turn is for all
+the requests that it has waiting then. Later ones join them only while no other adapter waits.
 """
 
 import threading
@@ -15,13 +15,13 @@ from agent.workers.runtime.request_state import Work
 class AdapterTurns:
     """The turns at one engine; any thread may call it."""
 
-    def __init__(self) -> None:
+    def __init__(self, adapters_max: int) -> None:
+        """``adapters_max``: how many have their turn at once."""
+        self._adapters_max = adapters_max
         self._lock = threading.Condition()
         self._waiting: dict[int, bytes] = {}
         """The model of each request, oldest first. The worker's slots limit their number."""
-        self._running: set[int] = set()
-        self._model = b""
-        """Whose turn it is."""
+        self._running: dict[int, bytes] = {}
 
     def take(self, work: Work, keep_alive: Callable[[], None]) -> None:
         """Wait for the turn of the request's model. ``give_back`` must follow, also after an error.
@@ -44,18 +44,15 @@ class AdapterTurns:
     def give_back(self, work: Work) -> None:
         """Note that the engine no longer has the request, or will not get it. It may be called again."""
         with self._lock:
-            self._running.discard(id(work))
+            self._running.pop(id(work), None)
             self._waiting.pop(id(work), None)
             self._admit()
 
     def _admit(self) -> None:
-        if not self._waiting:
-            return
-        oldest = next(iter(self._waiting.values()))
-        if self._running and oldest != self._model:
-            return
-        self._model = oldest
-        for number in [number for number, model in self._waiting.items() if model == oldest]:
-            del self._waiting[number]
-            self._running.add(number)
-        self._lock.notify_all()
+        while self._waiting:
+            oldest = next(iter(self._waiting.values()))
+            if len({*self._running.values(), oldest}) > self._adapters_max:
+                return
+            for number in [number for number, model in self._waiting.items() if model == oldest]:
+                self._running[number] = self._waiting.pop(number)
+            self._lock.notify_all()

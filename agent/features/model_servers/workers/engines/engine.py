@@ -54,7 +54,7 @@ class Engine(ABC):
     loads_adapters: ClassVar[bool] = False
     """Whether it loads adapters while it runs. Otherwise it reads them all at its start."""
     mixes_adapters: ClassVar[bool] = True
-    """Whether requests for different adapters run in one batch. Otherwise the adapters take turns."""
+    """Whether requests for different adapters run in one batch, with the base's. Otherwise the base takes turns too."""
     stop_signal: ClassVar[signal.Signals] = signal.SIGTERM
     """Ends its sandbox at once."""
     kills_itself: ClassVar[bool] = False

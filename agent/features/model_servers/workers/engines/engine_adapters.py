@@ -1,4 +1,7 @@
-"""The adapters of one engine: unpacks and checks them, and has the engine load those that requests need."""
+"""The adapters of one engine: unpacks and checks them, and has the engine load those that requests need.
+
+An engine that loads adapters while it runs has only those in its memory unpacked.
+"""
 
 import math
 import os
@@ -16,8 +19,9 @@ from typing import Final, NoReturn
 from agent.drivers.model_files.safetensors_files import read_header
 from agent.features.model_servers.drivers.model_archive import ADAPTER_WEIGHTS, unpack_archive
 from agent.features.model_servers.drivers.model_server_client import ModelServer, NoResponse
+from agent.features.model_servers.workers.engines.adapter_trials import AdapterTrials, Trial
 from agent.features.model_servers.workers.engines.engine import Adapter, Engine
-from agent.foundation.errors import AtollError, Malformed, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Busy, Malformed, Unreachable, UsageError
 from agent.logic.serving.language_tasks import GENERATE
 from agent.wire.limits import ADAPTERS_MAX
 from agent.wire.worker_messages import AdapterInMemory, AdapterLoaded, LoadModel
@@ -31,10 +35,12 @@ RETRY_S: Final = 1.0
 
 @dataclass(slots=True, eq=False)
 class HeldAdapter:
-    """An adapter that this worker has unpacked."""
+    """An adapter that this worker has checked."""
 
     message: LoadModel
     adapter: Adapter
+    archive: int
+    """Its open file."""
     is_ready: bool = False
     """The engine has loaded it at least once."""
     load_us: int = 0
@@ -49,6 +55,7 @@ class EngineAdapters:
         engine: Engine,
         server: ModelServer,
         folder: Path,
+        trials: AdapterTrials,
         report: Callable[[object], object],
         on_silence: Callable[[], None],
     ) -> None:
@@ -60,6 +67,7 @@ class EngineAdapters:
         self._engine = engine
         self._server = server
         self._folder = folder
+        self._trials = trials
         self._report = report
         self._held: dict[bytes, HeldAdapter] = {}
         self._changes: SimpleQueue[tuple[LoadModel, int] | bytes] = SimpleQueue()
@@ -69,6 +77,8 @@ class EngineAdapters:
         """Engines load one adapter at a time."""
         self._in_memory: OrderedDict[HeldAdapter, None] = OrderedDict()
         """The one that was used last is at the end."""
+        self._unpacked: set[HeldAdapter] = set()
+        """Those that the engine may have loaded, and whose files are on disk. ``_loading`` guards it."""
         self._users = Counter[HeldAdapter]()
         self._first_new_at = math.inf
         self._last_new_at = -math.inf
@@ -108,11 +118,19 @@ class EngineAdapters:
         if self._engine.task != GENERATE:
             raise UsageError("its base generates no text")
         name = f"adapter{message.key.hex()}"
-        (folder := self._folder / name).mkdir()
+        folder = self._folder / name
+        if self._engine.loads_adapters and (trial := self._trials.read(descriptor)):
+            held = HeldAdapter(message, Adapter(name, folder, trial.rank), os.dup(descriptor), load_us=trial.load_us)
+            with self._lock:
+                self._held[message.key] = held
+            self._mark_ready(held)
+            self._report(AdapterInMemory(message.key, held.load_us))
+            return
+        folder.mkdir()
         unpack_archive(descriptor, folder)
         adapter = Adapter(name, folder, _read_rank(folder))
         self._engine.check_adapter(adapter)
-        held = HeldAdapter(message, adapter)
+        held = HeldAdapter(message, adapter, os.dup(descriptor))
         with self._lock:
             self._held[message.key] = held
             if not self._engine.loads_adapters:
@@ -133,6 +151,7 @@ class EngineAdapters:
                 time.sleep(RETRY_S)  # the engine is started again
             else:
                 self.give_back(held)
+                self._trials.write(held.archive, Trial(held.adapter.rank, held.load_us))
                 self._mark_ready(held)
 
     def _mark_ready(self, held: HeldAdapter) -> None:
@@ -151,6 +170,8 @@ class EngineAdapters:
                 if self._engine.loads_adapters and held in self._in_memory:
                     with suppress(Unreachable):  # its next start will not have the adapter
                         self._unload(held)
+                self._unpacked.discard(held)
+                os.close(held.archive)
             self._engine.forget_adapter(held.adapter)
         shutil.rmtree(self._folder / f"adapter{key.hex()}", ignore_errors=True)
 
@@ -199,7 +220,7 @@ class EngineAdapters:
         """Return an adapter that is ready; raise ``Unreachable`` for any other."""
         held = self._held.get(key)
         if held is None or not held.is_ready:
-            raise Unreachable("the adapter is not loaded at this site", mend="ask again")
+            raise _not_here()
         return held
 
     def take(self, held: HeldAdapter) -> None:
@@ -209,12 +230,19 @@ class EngineAdapters:
         with self._loading:
             if self._use_if_loaded(held):
                 return
+            if self._held.get(held.message.key) is not held:  # its archive is closed
+                raise _not_here()
             while (unused := self._find_surplus()) is not None:
                 self._report(AdapterInMemory(unused.message.key, unused.load_us))
                 self._unload(unused)
             begun = time.monotonic()
-            with self._watching():
-                self._engine.load_adapter(self._server, held.adapter)
+            self._unpack(held)
+            try:
+                with self._watching():
+                    self._engine.load_adapter(self._server, held.adapter)
+            except UsageError:
+                self._trials.forget(held.archive)
+                raise
             held.load_us = max(1, round((time.monotonic() - begun) * 1e6))
             with self._lock:
                 self._in_memory[held] = None
@@ -227,6 +255,23 @@ class EngineAdapters:
         if self._engine.loads_adapters:
             with self._lock:
                 self._users -= Counter([held])
+
+    def _unpack(self, held: HeldAdapter) -> None:
+        """Put an adapter's files on disk, in place of those that the engine no longer has."""
+        with self._lock:
+            unused = self._unpacked - {held, *self._in_memory}
+        for other in unused:
+            shutil.rmtree(other.adapter.folder, ignore_errors=True)
+        self._unpacked = (self._unpacked - unused) | {held}
+        folder = held.adapter.folder
+        if folder.exists():
+            return
+        try:
+            folder.mkdir()
+            unpack_archive(held.archive, folder)
+        except (Malformed, OSError) as error:
+            shutil.rmtree(folder, ignore_errors=True)
+            raise Busy("this site cannot unpack the adapter", why=str(error), mend="run atoll doctor there") from None
 
     def _use_if_loaded(self, held: HeldAdapter) -> bool:
         with self._lock:
@@ -268,6 +313,10 @@ class EngineAdapters:
             self._is_stuck = True
             self._on_silence()
             raise
+
+
+def _not_here() -> Unreachable:
+    return Unreachable("the adapter is not loaded at this site", mend="ask again")
 
 
 def _read_rank(folder: Path) -> int:

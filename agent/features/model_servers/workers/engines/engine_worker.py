@@ -25,6 +25,7 @@ from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_
 from agent.drivers.system.open_files import raise_open_files
 from agent.features.language.logic.translation.answer_blocks import KEEPALIVE
 from agent.features.model_servers.workers.answer_writing import AnswerWriter
+from agent.features.model_servers.workers.engines.adapter_trials import AdapterTrials
 from agent.features.model_servers.workers.engines.adapter_turns import AdapterTurns
 from agent.features.model_servers.workers.engines.engine import Engine
 from agent.features.model_servers.workers.engines.engine_adapters import EngineAdapters, HeldAdapter
@@ -72,9 +73,11 @@ class ServingEngine:
         self._engine = engine
         self._message = message
         self.gate = RequestGate()
-        self._turns = AdapterTurns()
+        in_batch = min(engine.settings.adapters, engine.settings.adapters_in_batch) if engine.mixes_adapters else 1
+        self._turns = AdapterTurns(in_batch)
         self.process = EngineProcess(engine, self._note_end, self._note_progress)
-        self.adapters = EngineAdapters(engine, self.process.server, files, control.send, self._note_silence)
+        trials = AdapterTrials(files.with_name("adapter-trials"), engine.settings)
+        self.adapters = EngineAdapters(engine, self.process.server, files, trials, control.send, self._note_silence)
         self._supervisor = EngineSupervisor(self.process, self.gate, self.adapters, control.send)
         self._signature = self._sign(message.name, message.version)
         shown_name = "" if engine.name == message.name else message.name
@@ -121,15 +124,15 @@ class ServingEngine:
             ending.callback(self.gate.leave)
             held = None if is_base else self.adapters.find(key)
             self._engine.prepare(content, None if held is None else held.adapter)
+            ending.callback(self.note_answered, work, NOT_RUN)
+            if held is not None or not self._engine.mixes_adapters:
+                self._turns.take(work, partial(self._keep_alive, work, request))
             model = self._base
             if held is not None:
                 self._take_adapter(held, start)
                 ending.callback(self.adapters.give_back, held)
                 writer = AnswerWriter(self._sign(held.message.name, held.message.version), self._message.site)
                 model = ServedModel(content["model"], writer, key, held.message.name)
-            ending.callback(self.note_answered, work, NOT_RUN)
-            if not self._engine.mixes_adapters:
-                self._turns.take(work, partial(self._keep_alive, work, request))
             self._engine.begin_request(id(work), content, work.ring.turn.cache_salt + model.salt)
             yield Admission(model, start)
 

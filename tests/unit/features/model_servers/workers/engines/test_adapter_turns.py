@@ -10,8 +10,8 @@ from agent.workers.runtime.exceptions import Terminated
 class Requests:
     """Each is named by its adapter's letter and a number, and keeps its place when it stops waiting."""
 
-    def __init__(self, *names):
-        self.turns, self.works = AdapterTurns(), {}
+    def __init__(self, *names, adapters_max=1):
+        self.turns, self.works = AdapterTurns(adapters_max), {}
         self.send(*names)
 
     def send(self, *names):
@@ -50,3 +50,12 @@ def test_a_request_that_gives_up_holds_nobody_back():
     requests = Requests("a1", "b1", "a2")
     requests.end("b1")
     assert requests.running() == {"a1", "a2"}
+
+
+def test_several_adapters_have_their_turn_at_once_and_busy_ones_make_room():
+    requests = Requests("a1", "b1", "a2", "c1", "a3", "d1", adapters_max=2)
+    assert requests.running() == {"a1", "a2", "b1"}
+    requests.end("a1", "a2")
+    assert requests.running() == {"b1", "c1"}
+    requests.end("b1")
+    assert requests.running() == {"c1", "a3"}
