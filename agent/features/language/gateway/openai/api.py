@@ -10,7 +10,7 @@ reference, "Rerank".
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -45,7 +45,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.long_responses import in_turns, json_list
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.requests.authorization import APPLICATION, Scope
-from agent.gateway.requests.headers import priority_of, read_request_id, text_until
+from agent.gateway.requests.headers import priority_of, read_deadline, read_request_id, text_until
 from agent.gateway.requests.inference import takes_no_key
 from agent.gateway.rest.answer_streams import EVENTS, AnswerStream, Encoding
 from agent.gateway.rest.gateway_parts import Gateway
@@ -204,7 +204,7 @@ class OpenAiApi:
 
     async def _encode(self, request: web.Request, client: Client, task: str) -> web.StreamResponse:
         """Answer with the model's own JSON, which has the right form but for two fields."""
-        async with self._bodies.body(request, client.application.name) as body:
+        async with self._read_body(request, client) as body:
             content = _read(body)
             for key in ("task", ONLY_FIRST):  # the gateway instructs the model with these
                 if key in content:
@@ -225,7 +225,7 @@ class OpenAiApi:
 
     async def transcribe(self, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/audio/transcriptions`` and ``translations``: the code of a model gets the file."""
-        async with self._bodies.body(request, client.application.name) as body:
+        async with self._read_body(request, client) as body:
             wanted = read_transcription(
                 body, request.headers.get(CONTENT_TYPE, ""), is_translation=request.path.endswith("/translations")
             )
@@ -251,7 +251,7 @@ class OpenAiApi:
 
     async def translate(self, path: str, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/responses``, ``POST /v1/messages``, and the paths below them that count tokens."""
-        async with self._bodies.body(request, client.application.name) as body:
+        async with self._read_body(request, client) as body:
             content = _read(body)
             self._choose_language(request, client, content["model"])
             answer = partial(answer_translated, self._state, self._inference, self._memory, ROUTES[path])
@@ -259,7 +259,7 @@ class OpenAiApi:
 
     async def complete(self, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/chat/completions`` and ``POST /v1/completions``."""
-        async with self._bodies.body(request, client.application.name) as body:
+        async with self._read_body(request, client) as body:
             content = _read(body)
             is_chat = request.path.endswith("/chat/completions")
             if ("messages" in content) != is_chat:
@@ -270,6 +270,10 @@ class OpenAiApi:
             content["model"] = request.match_info.get("model", content["model"])
             self._choose_language(request, client, content["model"])
             return await self._respond_to_json(request, body, content, partial(self._answer, is_chat=is_chat))
+
+    def _read_body(self, request: web.Request, client: Client) -> AbstractAsyncContextManager[bytes]:
+        """A long prompt waits for memory as long as it may wait in a queue, since answers to others take as long."""
+        return self._bodies.body(request, client.application.name, deadline=read_deadline(self._state, request.headers))
 
     async def _respond(self, request: web.Request, answer: Responder) -> web.StreamResponse:
         """Return what ``answer`` makes of the request, with the default version, its stand-in or a fallback."""

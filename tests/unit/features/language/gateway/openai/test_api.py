@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
+from agent.drivers.system.clock import monotonic_s
 from agent.features.applications.gateway.application_limits import ApplicationLimits
 from agent.features.language.gateway.openai import api
 from agent.features.language.gateway.openai.api import Client, OpenAiApi
@@ -24,6 +25,7 @@ from agent.logic.serving.error_responses import ScopeLacking
 from agent.logic.serving.token_authentication import Application
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel, ViewChange, model_key
+from agent.wire.gateway_settings import GatewaySettings
 from tests.gateway_routes import ROUTES
 
 CLIENT = Client(Application("me"), RUN_MODEL)
@@ -41,13 +43,15 @@ class Site:
         self.key: str | None = None
         self.outcome = RequestOutcome()
         state = SimpleNamespace(view=View(ViewChange(bytes(32), "a", "DE", False, known=(MODEL, CODE))))
+        state.limits = GatewaySettings("", "").limits
         self.models = SimpleNamespace(respond=lambda asked, outcome, respond: respond(asked, outcome))
         self.api = OpenAiApi(
             Mock(state=state, inference=self, bodies=self, server_metadata=AsyncMock(), endpoints=self, routes=ROUTES)
         )
 
     @asynccontextmanager
-    async def body(self, request: Any, _: str) -> AsyncIterator[bytes]:
+    async def body(self, request: Any, _: str, deadline: float) -> AsyncIterator[bytes]:
+        self.waits_for_memory_s = deadline - monotonic_s()
         yield request.content
 
     async def recorded(self, request: Any, answer: Any) -> Any:
@@ -184,7 +188,7 @@ async def test_several_prompts_run_one_at_a_time_under_a_limit_of_requests_at_on
     usage = {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2}
     usage["prompt_tokens_details"] = {"cached_tokens": 0}
     site = Site({"text": "b", "finish_reason": "stop", "usage": usage})
-    site.api._state.limits = SimpleNamespace(request_bytes_max=1 << 20)
+    site.api._state.limits = SimpleNamespace(deadline_max_s=60.0, request_bytes_max=1 << 20)
     limits = ApplicationLimits()
     limits.set_entries({"me": ApplicationEntry("application", "me", **{limit: 4})})
     site.outcome.permit = limits.admit("me", MODEL)
@@ -202,3 +206,9 @@ async def test_several_prompts_run_one_at_a_time_under_a_limit_of_requests_at_on
     limits.close()
     assert len(json.loads(response.body)["choices"]) == 6
     assert max(waiting) == expected
+
+
+async def test_a_body_waits_for_memory_until_the_requests_deadline(path: str) -> None:
+    site = Site({"error": {"message": "busy"}}, status=503)
+    await site.ask(path, **QUESTIONS[path])
+    assert site.waits_for_memory_s == pytest.approx(60, abs=20)
