@@ -1,14 +1,18 @@
-"""Makes sure, before any download, that a push or a first deployment is for a site that has its engine."""
+"""Makes sure, before any download, that a push or a first deployment is for a site that can run its engine."""
 
+from contextlib import suppress
 from dataclasses import replace
 
+from agent.cli.models.formats.model_format import PreparedModel
 from agent.cli.models.push_documents import names_place, plan_sites
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
-from agent.foundation.errors import UsageError
+from agent.cli.shared.site_queries import read_status
+from agent.foundation.errors import AtollError, UsageError
+from agent.logic.serving.engine_memory import why_never_fits
 from agent.wire.answers.publishing import PresentDeployment
 from agent.wire.engines import ENGINES
 from agent.wire.model_kinds import ModelKind
@@ -48,6 +52,17 @@ def choose_sites(client: AdminClient, options: PushOptions) -> PushOptions:
         why=f"it is for {lacking}",
         mend=f"choose among {_list(able)} with --sites; or {install}" if able else install,
     )
+
+
+def warn_if_too_large(client: AdminClient, options: PushOptions, model: PreparedModel) -> None:
+    """Warn before the hashing, which may take an hour, if the push is for this site and its GPUs are too small."""
+    if model.gpu_needs is None or options.no_deploy:
+        return
+    with suppress(AtollError):  # the caller may not be allowed to see the GPUs
+        status = read_status(client)
+        why = status.gpus and why_never_fits(model.gpu_needs, [gpu.total_bytes for gpu in status.gpus])
+        if why and status.name in plan_sites(client, options, model.kind).expected:
+            note(f"atoll: WARNING: {clean(status.name)} will refuse it: {why}")
 
 
 def _name_able_sites(client: AdminClient, options: PushOptions, kind: ModelKind) -> list[str]:

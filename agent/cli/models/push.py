@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.models.catalog_hooks import load_hooks
 from agent.cli.models.changed_names import warn_of_changed_names
+from agent.cli.models.engine_sites import warn_if_too_large
 from agent.cli.models.formats.model_format import PreparedModel, Push
 from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.pandas_annotations import warn_if_served_plain_json, warn_of_plain_json
@@ -225,6 +226,7 @@ def _publish(
     """Upload, try and publish the model. This can be repeated at another site, as it keeps nothing of the first."""
     client = caller.client
     check_room(client, options, model.files)
+    warn_if_too_large(client, options, model)
     digests = hash_files(model.files)
     plan = PushPlan(client, options, model, digests, golden=golden)
     if plan.version.is_retired:

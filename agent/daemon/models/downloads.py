@@ -32,7 +32,7 @@ from agent.logic.site.site import Site
 from agent.wire.answers.downloads import DownloadList, PendingModel, SiteDownloads, UnservedModel
 from agent.wire.answers.site_download import Download
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion
-from agent.wire.gateway_control_messages import model_key
+from agent.wire.gateway_control_messages import base_key, model_key
 from agent.wire.limits import OLDER_BLOB_BYTES_MAX
 from agent.wire.membership_records import Stage
 from agent.wire.questions import DOWNLOADS, NOTHING
@@ -99,7 +99,8 @@ class Downloads:
                 model = item.version
                 # An engine reports its load as a delay, and an adapter that of its base.
                 has_engine = bool(model.kind.engine) or model.kind.is_adapter
-                is_working = item.stage == "loading" and (not item.is_delayed or has_engine)
+                base = items.get(base_key(model), item) if model.kind.is_adapter else item
+                is_working = item.stage == "loading" and (not item.is_delayed or has_engine) and not base.awaits_pushes
                 yield PendingModel(
                     name=model.name, version=model.version, state="loading", reason=item.reason, is_working=is_working
                 )

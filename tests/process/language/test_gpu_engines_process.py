@@ -12,7 +12,7 @@ from daemon_cluster import found, running, scratch, wait_for
 from agent.workers.runtime.request_state import SILENCE_S
 from tests.stand_in_cuda import atoll_for_cuda, build_cuda
 from tests.stand_in_engine import CORE, STUCK_RANK, install_stand_in
-from tests.unit.features.model_servers.peft_folders import save_adapter, save_folder
+from tests.unit.features.model_servers.peft_folders import change_json, save_adapter, save_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 SECRET = "the secret recipe"
@@ -77,7 +77,7 @@ def find_cores(site, engine):
 
 def test_it_answers_on_its_gpus_and_logs_no_prompt(site, engine):
     assert ask(site, engine)["gpus"] == ",".join(GPUS[engine])
-    *events, end = post(site, engine, stream=True, max_tokens=8).text.strip().split("\n\n")
+    *events, end = post(site, engine, stream=True, max_tokens=9).text.strip().split("\n\n")
     chunks = [json.loads(event.removeprefix("data: ")) for event in events]
     assert {chunk["model"] for chunk in chunks} == {engine}
     assert "".join(chunk["choices"][0]["delta"]["content"] for chunk in chunks).endswith(" word word word ")
@@ -104,6 +104,24 @@ def test_adapters_are_loaded_on_demand_and_have_caches_of_their_own(site, engine
     assert len({answer["salt"] for answer in (base, *answers)}) == 1 + len(ranks)
     refused = push(13, ok=False)
     assert "adapter_rank_max" in refused.stdout + refused.stderr
+
+
+def test_adapters_wait_for_their_turn_outside_the_engine_and_a_new_worker_loads_them_on_demand(site, engine, tmp_path):
+    names = {rank: f"{engine}-turn-{rank}" for rank in (8, 9, 10, 11)}
+    for rank, name in names.items():
+        folder = save_adapter(tmp_path / name, r=rank)
+        site.cli("model", "push", str(folder), "--name", name, "--base", engine, "--ignore-base-name")
+    psutil.Process(site.pid_of(f"{engine} {engine}:1")).kill()
+    site.wait_for_log(f"{engine} {engine}:1 ended")
+    assert ask(site, names[11])["loaded"] == "1"
+
+    with ThreadPoolExecutor(len(names)) as threads:
+        answers = [*threads.map(lambda name: ask(site, name, max_tokens=50), names.values())]
+    assert [int(answer["adapter"]) for answer in answers] == [*names]
+    assert max(int(answer["active"]) for answer in answers) <= 2
+    assert [ask(site, name)["loaded"] for name in names.values()][-1] == "2"
+    worker = site.pid_of(f"{engine} {engine}:1")
+    assert len([*(site.state_dir / "engines/unpacked").glob(f"*-{worker}-*/adapter*")]) == 2
 
 
 @pytest.mark.parametrize("engine", ["vllm"], indirect=True)
@@ -157,3 +175,25 @@ def test_a_stream_is_kept_alive_while_it_waits_for_a_long_restart(site, engine):
         sandbox.resume()
     assert whole.result()["adapter"] == "0"
     assert (stream.result().status_code, "adapter=0" in stream.result().text) == (200, True)
+
+
+def test_a_push_says_before_the_hashing_that_the_gpus_are_too_small(site, tmp_path):
+    folder = save_folder(tmp_path)
+    change_json(folder / "config.json", max_position_embeddings=100_000_000)
+    options = ("--engine", "vllm", "--engine-option", "max-model-len=100000000")
+    pushed = site.cli("model", "push", str(folder), "--name", "huge", *options, ok=False)
+    assert "WARNING: rack will refuse it: it needs GPUs" in pushed.stderr
+    assert "rack refuses huge:1" in pushed.stderr
+
+
+@pytest.mark.parametrize("engine", ["sglang"], indirect=True)
+def test_a_version_that_waits_for_pushes_of_adapters_counts_as_no_progress(site, engine, tmp_path):
+    adapter = save_adapter(tmp_path / "adapter")
+    site.cli("model", "push", str(adapter), "--name", "stays", "--base", engine, "--ignore-base-name")
+    options = ("--engine-option", "context-length=256", "--no-wait")
+    site.cli("model", "push", str(save_folder(tmp_path / "base")), "--name", engine, *options)
+
+    def find_waiting():
+        return [row for row in site.get("/1/downloads")["pending"] if "stays for the adapters" in row["reason"]]
+
+    assert [row["is_working"] for row in wait_for(find_waiting, 60, of=[site])] == [False]

@@ -160,7 +160,7 @@ class AdapterBases:
 
     def _is_waiting(self, key: bytes) -> bool:
         state = self._site_models.items.get(key)
-        return state is not None and bool(state.in_the_way) and state.is_behind_adapters
+        return state is not None and state.awaits_pushes
 
     def is_outdated(self) -> bool:
         """Whether a base version has failed, recovered, or begun or ceased to wait since ``add_bases``."""

@@ -109,6 +109,11 @@ class ModelState:
         return self.no_room or () if self.lacks_room else ()
 
     @property
+    def awaits_pushes(self) -> bool:
+        """Whether it gets GPUs only after the adapters of another version have been pushed again, or removed."""
+        return bool(self.in_the_way) and self.is_behind_adapters
+
+    @property
     def tested(self) -> Condition:
         """The tests that it has passed when it was loaded; if it was refused, the one that it has failed."""
         if self.stage == "refused":
