@@ -1,7 +1,8 @@
 """Brings the files of a push to the site: only those that it lacks, and only if all of them fit."""
 
-from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import Final
 from urllib.parse import urlencode
@@ -13,9 +14,9 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
-from agent.cli.shared.resumable_upload import ask_about_upload
+from agent.cli.shared.resumable_upload import ask_about_upload, refresh_upload
 from agent.cli.shared.step_progress import ReadCounter, showing
-from agent.foundation.errors import NotFound, OutsideResidency, Refused
+from agent.foundation.errors import AtollError, NotFound, OutsideResidency, Refused
 from agent.foundation.ids import Digest
 from agent.wire.answers.blobs import StoredBlob
 from agent.wire.answers.publishing import DeploymentPlan, PresentDeployment
@@ -23,6 +24,8 @@ from agent.wire.limits import OLDER_BLOB_BYTES_MAX, OLDER_MODEL_FILES_MAX
 
 ASKED_FROM_BYTES: Final = 64 << 20
 """A smaller model is uploaded sooner than the site is asked about its files."""
+REFRESH_S: Final = 20.0
+"""Well within the least ``storage.unnamed_blob_s``."""
 
 
 def check_room(client: AdminClient, options: PushOptions, files: Sequence[ModelFile]) -> None:
@@ -53,18 +56,44 @@ def upload_files(
     client: AdminClient, files: Sequence[ModelFile], digests: Sequence[Digest], residency: Sequence[str]
 ) -> None:
     """Upload a model's files; raises ``DiskFull`` or ``StoreFault`` before the first byte if they do not fit."""
+    stored: list[StoredBlob] = []
     if sum(file.bytes for file in files) >= ASKED_FROM_BYTES:
         try:
             missing = _find_missing(client, files, digests, residency)
         except (NotFound, OutsideResidency):  # the site is older, or the upload will turn to another one
             missing = files
         if not client.is_login:  # a login skips stored files itself, and keeps them alive while the others travel
+            pairs = zip(files, digests, strict=True)
+            stored = [
+                StoredBlob(digest=digest.hex(), bytes=file.bytes) for file, digest in pairs if file not in missing
+            ]
             files = missing
     counter = ReadCounter(f"copying to {client.this_site}", sum(file.bytes for file in files))
-    with nullcontext() if client.is_login else showing(counter.describe):  # a login reports what the site confirms
+    with ExitStack() as stack:
+        if not client.is_login:  # a login also reports what the site confirms
+            stack.enter_context(showing(counter.describe))
+            stack.enter_context(_keeping_alive(client, stored))
         for file in files:
             file.content.seek(0)
-            client.upload("/1/blobs", counter.watch(file.content), file.bytes, residency)
+            stored.append(client.upload("/1/blobs", counter.watch(file.content), file.bytes, residency))
+
+
+@contextmanager
+def _keeping_alive(client: AdminClient, stored: list[StoredBlob]) -> Iterator[None]:
+    """Keep the site from deleting these files, which no document names yet. The list may grow."""
+    is_over = threading.Event()
+
+    def refresh() -> None:
+        while not is_over.wait(REFRESH_S):
+            for blob in [*stored]:
+                with suppress(AtollError):  # the upload itself reports a site that is away
+                    refresh_upload(client, blob)
+
+    threading.Thread(target=refresh, name="keep uploads", daemon=True).start()
+    try:
+        yield
+    finally:
+        is_over.set()
 
 
 def _find_missing(

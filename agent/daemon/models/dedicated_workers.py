@@ -32,7 +32,7 @@ from agent.daemon.models.worker_process import (
 )
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.trainer_client import check_confined
-from agent.logic.serving.engine_memory import is_out_of_gpu_memory, why_never_fits
+from agent.logic.serving.engine_memory import describe_bytes, is_out_of_gpu_memory, why_never_fits
 from agent.logic.serving.model_placement import OVERFLOW, Place
 from agent.logic.serving.placement_ledger import Holding, NoRoom
 from agent.logic.site.models.devices import model_ready
@@ -56,6 +56,9 @@ ENDS_WITHIN_S = 600.0
 
 Stage = Literal["starting", "waiting", "loading", "loading on the GPU", "loaded"]
 """A worker's stage. ``waiting``: the worker is up, and has not been sent the model yet."""
+
+SLOW_CHECK_BYTES = 8 << 30
+"""Checking so much takes long enough that the status should say so."""
 
 _log = logging.getLogger("atoll.processes")
 
@@ -246,6 +249,9 @@ class DedicatedWorkers:
 
         if not is_awaited():
             return
+        if self._kind.engine and self.source.version.bytes >= SLOW_CHECK_BYTES:
+            progress = f"its files are checked ({describe_bytes(self.source.version.bytes)})"
+            self.engine_reported(worker, EngineStarts(progress))
         providers = () if self._gpu_fault or self._is_kept_off_gpus(worker) else self._gpu_providers
         match await worker.load(self._site.files, self.source.version, providers, is_awaited):
             case True:

@@ -46,7 +46,7 @@ class ModelFiles:
         # The packages that code brings reach it as a folder.
         digests = (version.manifest, *version.more_files) if is_bundle else version.blobs
         for digest in digests:
-            descriptors.append(await self._blobs.open_checked(digest))  # noqa: PERF401 - one may fail
+            descriptors.append(await self._blobs.open_checked(digest, version.bytes))  # noqa: PERF401 - one may fail
         packages = await self._unpacked(version, descriptors[0]) if is_bundle else ""
         accuracy_min, has_floor = 0.0, False
         if judged is not None and (holdout := self._holdout(version, judged.holdout)):

@@ -262,9 +262,9 @@ class BlobStore:
         finally:
             cancelled.set()  # or the thread would read on for minutes, and a site that stops would wait for it
 
-    async def open_checked(self, digest: Digest) -> int:
-        """Open the blob for reading, and return the descriptor; checks and errors as ``verified_path``."""
-        return os.open(await self.verified_path(digest), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+    async def open_checked(self, digest: Digest, whole_bytes: int = 0) -> int:
+        """Open the blob for reading, and return the descriptor; otherwise as ``verified_path``."""
+        return os.open(await self.verified_path(digest, whole_bytes), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
 
     def _verify(self, digest: Digest, cancelled: threading.Event) -> None:
         status = self._status(digest)
@@ -276,10 +276,13 @@ class BlobStore:
             raise absent(digest)
         self._note_verified(digest, status, monotonic_s())
 
-    async def verified_path(self, digest: Digest) -> Path:
-        """As ``path``, but verify data that was not verified recently; errors as ``check``."""
+    async def verified_path(self, digest: Digest, whole_bytes: int = 0) -> Path:
+        """As ``path``, but verify data that was not verified recently; errors as ``check``.
+
+        ``whole_bytes``: of the model of which the blob is a part. It counts as intact for as long as one such file.
+        """
         known = self._verified.get(digest)
-        trusted_s = VERIFIED_FOR_S * max(1.0, self.path(digest).stat().st_size / VERIFIED_BYTES)
+        trusted_s = VERIFIED_FOR_S * max(1.0, max(self.path(digest).stat().st_size, whole_bytes) / VERIFIED_BYTES)
         if known is None or known[0] != self._status(digest) or known[1] + trusted_s < monotonic_s():
             await self.check(digest)
         return self.path(digest)
