@@ -32,15 +32,20 @@ from agent.features.model_servers.cli.gguf_format import GgufOptions
 from agent.features.model_servers.cli.unconverted_models import check_no_conversion, explain_inherited, may_inherit
 from agent.features.model_servers.drivers.model_archive import Description
 from agent.features.model_servers.logic.base_outlines import list_base_names, outline_folder
-from agent.features.model_servers.logic.engine_options import check_options
+from agent.features.model_servers.logic.engine_options import CONTEXT, check_options, find_option
 from agent.features.model_servers.logic.engine_requests import FIELDS
-from agent.features.model_servers.logic.gpu_needs import add_adapter_needs, compute_gpu_needs, count_cached_numbers
+from agent.features.model_servers.logic.gpu_needs import (
+    DEFAULT_CONTEXT,
+    add_adapter_needs,
+    compute_gpu_needs,
+    count_cached_numbers,
+)
 from agent.features.model_servers.logic.lora_checks import name_cached_folder
-from agent.features.model_servers.logic.model_config import text_config
+from agent.features.model_servers.logic.model_config import read_number, text_config
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_tasks import GENERATE
 from agent.wire.catalog_documents import GpuNeeds, ModelVersion
-from agent.wire.engines import ENGINES, LLAMA_SERVER, TRANSFORMERS_SERVE
+from agent.wire.engines import ENGINES, LLAMA_SERVER, SGLANG, TRANSFORMERS_SERVE
 from agent.wire.model_kinds import FOLDER_KINDS
 
 _SWITCHED: Final = {"true": "", "false": None}
@@ -201,6 +206,7 @@ def _prepare(push: Push) -> PreparedModel:
 
     _note_remote_code(engine, (config, read_json(root / "tokenizer_config.json")))
     _report_needs(needs, config)
+    _note_context(engine, values, config)
     outline = None
     if ENGINES[engine].takes_adapters:
         folder = root.absolute().resolve()
@@ -229,6 +235,17 @@ def _report_needs(needs: GpuNeeds, config: Mapping[str, Any]) -> None:
         )
     else:
         note(f"atoll: its {CONFIG} has no size of a KV cache, so sites count only {size(needs.bytes)} of weights")
+
+
+def _note_context(engine: str, options: Mapping[str, str], config: Mapping[str, Any]) -> None:
+    """VLLM and SGLang shorten the context to what fits, and a site gives them the fewest GPUs that it can."""
+    own = read_number(text_config(config), "max_position_embeddings")
+    if ENGINES[engine].needs_gpu and own > DEFAULT_CONTEXT and not find_option(options, CONTEXT):
+        option = "context-length" if engine == SGLANG.name else "max-model-len"
+        note(
+            f"atoll: sites promise it texts of {DEFAULT_CONTEXT:,} tokens, and longer ones only as far as they fit;"
+            f" for all of its {own:,}, add --engine-option {option}={own}"
+        )
 
 
 def _is_float32(tensors: Iterable[StoredTensor]) -> bool:

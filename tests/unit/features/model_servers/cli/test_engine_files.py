@@ -164,3 +164,11 @@ def test_llama_server_gets_the_gguf_file_of_a_repository_or_nothing(tmp_path):
         choose(sizes, "", fetched.extend, tmp_path)
     assert choose(sizes | {"b.gguf": 1}, "", fetched.extend, tmp_path) == tmp_path / "b.gguf"
     assert fetched == ["b.gguf"]
+
+
+def test_the_push_says_how_to_get_the_whole_context(folder, capsys):
+    change_json(folder / "config.json", max_position_embeddings=131_072)
+    prepare(folder, "--engine", "vllm")
+    assert "add --engine-option max-model-len=131072" in capsys.readouterr().err
+    prepare(folder, "--engine", "vllm", "--engine-option", "max-model-len=32768")
+    assert "promise" not in capsys.readouterr().err
