@@ -20,6 +20,8 @@ from agent.wire.worker_messages import AdapterInMemory, AdapterLoaded, ModelRefu
 
 REPORT_EVERY_S = 1.0
 """Adapters may enter and leave an engine's memory with every request."""
+SEND_AGAIN_S = 10.0
+"""After a worker has had no room on the disk for an adapter."""
 
 
 @dataclass(slots=True)
@@ -47,6 +49,7 @@ class Adapters:
         self._bases: defaultdict[bytes, _Base] = defaultdict(_Base)
         self._base_keys: dict[bytes, bytes] = {}
         self._load_times: dict[bytes, int] = {}
+        self._postponed: set[bytes] = set()
         self._sending = asyncio.Lock()
         """One file is checked and open at a time."""
 
@@ -121,7 +124,9 @@ class Adapters:
         if key not in self._base_keys:
             return
         base = self._bases[self._base_keys[key]]
-        if isinstance(message, ModelRefused):
+        if isinstance(message, ModelRefused) and message.is_temporary:
+            self._postpone(base, message)
+        elif isinstance(message, ModelRefused):
             self._refuse(ModelFailed(key, message.reason))
         elif isinstance(message, AdapterInMemory):
             if not self._load_times:
@@ -130,6 +135,23 @@ class Adapters:
         elif key not in base.loaded:
             base.loaded.add(key)
             self._tell_ready(base, key)
+
+    def _postpone(self, base: _Base, refused: ModelRefused) -> None:
+        """Send the adapter again later; workers that have it replace it then."""
+        key = refused.key
+
+        def send_again() -> None:
+            self._postponed.discard(key)
+            for worker in base.sent:
+                self._spawn(self._send(base, worker, [key]))
+
+        base.loaded.discard(key)
+        for sent in base.sent.values():
+            sent.discard(key)
+        self._feed(ModelFailed(key, refused.reason, is_temporary=True))
+        if key not in self._postponed:
+            self._postponed.add(key)
+            asyncio.get_running_loop().call_later(SEND_AGAIN_S, send_again)
 
     def _tell_ready(self, base: _Base, key: bytes) -> None:
         if base.ready is not None and key in base.loaded:

@@ -8,6 +8,7 @@ import httpx
 import psutil
 import pytest
 from daemon_cluster import found, running, scratch, wait_for
+from mounts import mounted
 
 from agent.workers.runtime.request_state import SILENCE_S
 from tests.stand_in_cuda import atoll_for_cuda, build_cuda
@@ -197,3 +198,15 @@ def test_a_version_that_waits_for_pushes_of_adapters_counts_as_no_progress(site,
         return [row for row in site.get("/1/downloads")["pending"] if "stays for the adapters" in row["reason"]]
 
     assert [row["is_working"] for row in wait_for(find_waiting, 60, of=[site])] == [False]
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("engine", ["vllm"], indirect=True)
+def test_an_adapter_waits_for_room_on_the_disk(site, engine, tmp_path):
+    (files,) = (site.state_dir / "engines/unpacked").glob(f"*-{site.pid_of(f'{engine} {engine}:1')}-*")
+    with mounted("tmpfs", "atoll", files, "-o", "size=8m"):
+        options = ("--base", engine, "--ignore-base-name", "--no-wait")
+        site.cli("model", "push", str(save_adapter(tmp_path, r=4)), "--name", "cramped", *options)
+        wait_for(lambda: "No space left" in str(site.get("/1/downloads")["pending"]), 60, of=[site])
+    wait_for(lambda: site.model("cramped", "1")["state"] == "ready", 60, of=[site])
+    assert ask(site, "cramped")["adapter"] == "4"

@@ -20,6 +20,7 @@ from pathlib import Path
 import psutil
 import pytest
 from daemon_cluster import ATOLL, Daemon, patient, running, scratch, that_met, wait_for
+from mounts import mounted
 
 from agent.drivers.database.audit_write_ahead_journal import AuditJournal, read_journal
 from tests.unit.drivers.database.test_audit_write_ahead_journal import entry, written
@@ -106,16 +107,6 @@ def told(site: Daemon) -> str:
     assert done.returncode == 1, done.stdout + done.stderr
     assert "Traceback" not in done.stderr, done.stderr
     return done.stderr
-
-
-@contextlib.contextmanager
-def mounted(kind: str, source: str, target: Path, *options: str) -> Iterator[None]:
-    target.mkdir(exist_ok=True)
-    subprocess.run(["mount", "-t", kind, *options, source, str(target)], check=True)
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "-l", str(target)], check=True)
 
 
 needs_root = pytest.mark.skipif(not ROOT and not MUST_RUN, reason="mounting needs root")

@@ -3,6 +3,7 @@
 An engine that loads adapters while it runs has only those in its memory unpacked.
 """
 
+import errno
 import math
 import os
 import shutil
@@ -21,6 +22,7 @@ from agent.features.model_servers.drivers.model_archive import ADAPTER_WEIGHTS, 
 from agent.features.model_servers.drivers.model_server_client import ModelServer, NoResponse
 from agent.features.model_servers.workers.engines.adapter_trials import AdapterTrials, Trial
 from agent.features.model_servers.workers.engines.engine import Adapter, Engine
+from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import AtollError, Busy, Malformed, Unreachable, UsageError
 from agent.logic.serving.language_tasks import GENERATE
 from agent.wire.limits import ADAPTERS_MAX
@@ -126,8 +128,7 @@ class EngineAdapters:
             self._mark_ready(held)
             self._report(AdapterInMemory(message.key, held.load_us))
             return
-        folder.mkdir()
-        unpack_archive(descriptor, folder)
+        _unpack_into(folder, descriptor)
         adapter = Adapter(name, folder, _read_rank(folder))
         self._engine.check_adapter(adapter)
         held = HeldAdapter(message, adapter, os.dup(descriptor))
@@ -160,7 +161,10 @@ class EngineAdapters:
 
     def _refuse(self, key: bytes, error: Exception) -> None:
         self._remove(key)
-        self._report(refusal(key, error))
+        if isinstance(error, OSError):  # the site is to blame, and the control process sends the adapter again
+            self._report(refusal(key, _cannot_unpack(error), is_temporary=True))
+        else:
+            self._report(refusal(key, error))
 
     def _remove(self, key: bytes) -> None:
         with self._lock:
@@ -267,11 +271,10 @@ class EngineAdapters:
         if folder.exists():
             return
         try:
-            folder.mkdir()
-            unpack_archive(held.archive, folder)
+            _unpack_into(folder, held.archive)
         except (Malformed, OSError) as error:
             shutil.rmtree(folder, ignore_errors=True)
-            raise Busy("this site cannot unpack the adapter", why=str(error), mend="run atoll doctor there") from None
+            raise _cannot_unpack(error) from None
 
     def _use_if_loaded(self, held: HeldAdapter) -> bool:
         with self._lock:
@@ -313,6 +316,18 @@ class EngineAdapters:
             self._is_stuck = True
             self._on_silence()
             raise
+
+
+def _unpack_into(folder: Path, archive: int) -> None:
+    """As ``unpack_archive``, but leave the disk's reserve to the site's database."""
+    if shutil.disk_usage(folder.parent).free < os.fstat(archive).st_size + RESERVE_BYTES:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    folder.mkdir()
+    unpack_archive(archive, folder)
+
+
+def _cannot_unpack(error: Exception) -> Busy:
+    return Busy("this site cannot unpack the adapter", why=str(error), mend="check its disk, and free space there")
 
 
 def _not_here() -> Unreachable:
