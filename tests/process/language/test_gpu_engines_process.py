@@ -210,3 +210,13 @@ def test_an_adapter_waits_for_room_on_the_disk(site, engine, tmp_path):
         wait_for(lambda: "No space left" in str(site.get("/1/downloads")["pending"]), 60, of=[site])
     wait_for(lambda: site.model("cramped", "1")["state"] == "ready", 60, of=[site])
     assert ask(site, "cramped")["adapter"] == "4"
+
+    psutil.Process(site.pid_of(f"{engine} {engine}:1")).kill()
+    wait_for(lambda: not files.exists(), 60, of=[site])
+    ask(site, engine)
+    (files,) = (site.state_dir / "engines/unpacked").glob(f"*-{site.pid_of(f'{engine} {engine}:1')}-*")
+    with mounted("tmpfs", "atoll", files, "-o", "size=8m"):
+        assert post(site, "cramped").status_code == 503
+        wait_for(lambda: "No space left" in str(site.get("/1/downloads")["pending"]), 60, of=[site])
+    wait_for(lambda: site.model("cramped", "1")["state"] == "ready", 60, of=[site])
+    assert ask(site, "cramped")["adapter"] == "4"

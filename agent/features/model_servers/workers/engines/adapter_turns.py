@@ -2,10 +2,12 @@
 
 Engines stay with an adapter for as long as that has a request, so busy ones would keep all others waiting, and the
 engine's queue would make it seem full. Here, the adapter whose request has waited longest is next. Its turn is for all
-the requests that it has waiting then. Later ones join them only while no other adapter waits.
+the requests that it has waiting then. Later ones join them, unless it has to make room: for each adapter that waits,
+the running one with the fewest requests gets no further ones.
 """
 
 import threading
+from collections import Counter
 from collections.abc import Callable
 
 from agent.features.model_servers.workers.engines.request_gate import LOOK_S, HeldRequest
@@ -49,10 +51,12 @@ class AdapterTurns:
             self._admit()
 
     def _admit(self) -> None:
-        while self._waiting:
-            oldest = next(iter(self._waiting.values()))
-            if len({*self._running.values(), oldest}) > self._adapters_max:
-                return
-            for number in [number for number, model in self._waiting.items() if model == oldest]:
-                self._running[number] = self._waiting.pop(number)
-            self._lock.notify_all()
+        running = Counter(self._running.values())
+        outside = [model for model in dict.fromkeys(self._waiting.values()) if model not in running]
+        free = self._adapters_max - len(running)
+        # The sort is stable, so among equals the adapter with the oldest running request leaves.
+        leaving = sorted(running, key=running.__getitem__)[: max(0, len(outside) - free)]
+        admitted = {*outside[:free], *running}.difference(leaving)
+        for number in [number for number, model in self._waiting.items() if model in admitted]:
+            self._running[number] = self._waiting.pop(number)
+        self._lock.notify_all()

@@ -148,6 +148,8 @@ class EngineAdapters:
                 self.take(held)
             except NoResponse as error:  # another try would only end the next engine too
                 raise UsageError(f"{self._engine.label} has not loaded it in time", why=error.why) from None
+            except Busy:  # the disk is full, and ``take`` has reported that
+                return
             except Unreachable:
                 time.sleep(RETRY_S)  # the engine is started again
             else:
@@ -274,6 +276,9 @@ class EngineAdapters:
             _unpack_into(folder, held.archive)
         except (Malformed, OSError) as error:
             shutil.rmtree(folder, ignore_errors=True)
+            # It is not ready until the control process has sent it again, and it has passed a new trial.
+            self._trials.forget(held.archive)
+            self._report(refusal(held.message.key, _cannot_unpack(error), is_temporary=True))
             raise _cannot_unpack(error) from None
 
     def _use_if_loaded(self, held: HeldAdapter) -> bool:

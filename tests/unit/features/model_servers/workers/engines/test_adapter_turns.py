@@ -1,6 +1,7 @@
 """Adapters take turns, and none waits for requests that came after its own."""
 
 from contextlib import suppress
+from random import Random
 from types import SimpleNamespace
 
 from agent.features.model_servers.workers.engines.adapter_turns import AdapterTurns
@@ -52,10 +53,22 @@ def test_a_request_that_gives_up_holds_nobody_back():
     assert requests.running() == {"a1", "a2"}
 
 
-def test_several_adapters_have_their_turn_at_once_and_busy_ones_make_room():
-    requests = Requests("a1", "b1", "a2", "c1", "a3", "d1", adapters_max=2)
-    assert requests.running() == {"a1", "a2", "b1"}
-    requests.end("a1", "a2")
-    assert requests.running() == {"b1", "c1"}
+def test_only_as_many_adapters_make_room_as_wait_for_it():
+    requests = Requests("a1", "b1", "a2", "c1", "a3", "b2", adapters_max=2)
+    assert requests.running() == {"a1", "a2", "a3", "b1"}
+    requests.send("d1", "a4")
     requests.end("b1")
-    assert requests.running() == {"c1", "a3"}
+    assert requests.running() == {"a1", "a2", "a3", "c1"}
+    requests.end("c1")
+    assert requests.running() == {"a1", "a2", "a3", "b2"}
+
+
+def test_busy_adapters_keep_no_other_one_waiting_for_ever():
+    random, requests = Random(1), Requests(*"abcd", "z", adapters_max=4)
+    for number in range(200):
+        if "z" in requests.running():
+            return
+        ended = random.choice(sorted(requests.running()))
+        requests.send(f"{ended[0]}{number}")  # so it never runs out of requests
+        requests.end(ended)
+    raise AssertionError("z still waits")
