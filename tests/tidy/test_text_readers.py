@@ -54,7 +54,8 @@ MACHINES = {
     "drivers/processes/hang_detection.py": {"Progress._is_traced", "stat_fields"},
     "drivers/training/code_resource_monitor.py": {"_fields", "_queued_bytes"},
     "features/model_servers/drivers/python_installation.py": {"_find_interpreter", "_read_homes"},
-    "workers/sandbox/gpu_files.py": {"_list_gpus"},
+    "workers/sandbox/cuda_libraries.py": {"_load_compiler_builtins"},
+    "workers/sandbox/gpu_files.py": {"_list_gpus", "searched_libraries"},
     "workers/sandbox/host_network.py": {"interface", "close_unconnected_sockets"},
     "workers/sandbox/job_network_namespace.py": {"enter_network", "make_network"},
     "workers/sandbox/mount_namespace.py": {"_open_folders"},
@@ -184,6 +185,7 @@ MACHINES = {
     "cli/bundles/source_files.py": {"_read"},  # Python decodes its source itself
     "features/tables/cli/mlflow_folder.py": {"is_mlflow_folder"},
     "features/model_servers/drivers/model_archive.py": {"unpack_archive"},
+    "features/model_servers/workers/engines/adapter_trials.py": {"AdapterTrials.read"},
     "features/model_servers/workers/adapter_publisher.py": {"AdapterPublisher.check_file", "AdapterPublisher.write"},
     "features/model_servers/cli/gguf_files.py": {"_open", "is_gguf"},
     "cli/models/infer.py": {"_read"},  # for a model: a file of any kind
