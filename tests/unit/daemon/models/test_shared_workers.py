@@ -277,7 +277,7 @@ async def test_a_new_worker_is_sent_what_may_end_it_last_however_small_that_is(
     assert await pair.load("bad") == bad
     turns = iter((5, 0))
 
-    async def verified_path(digest: Digest):
+    async def verified_path(digest: Digest, _whole_bytes: int = 0):
         for _turn in range(next(turns)):
             await asyncio.sleep(0)
         return pair.blobs.path(digest)
