@@ -279,7 +279,7 @@ class BlobStore:
     async def verified_path(self, digest: Digest, whole_bytes: int = 0) -> Path:
         """As ``path``, but verify data that was not verified recently; errors as ``check``.
 
-        ``whole_bytes``: of the model of which the blob is a part. It counts as intact for as long as one such file.
+        ``whole_bytes``: the size of the model that the blob belongs to. A larger model is verified less often.
         """
         known = self._verified.get(digest)
         trusted_s = VERIFIED_FOR_S * max(1.0, max(self.path(digest).stat().st_size, whole_bytes) / VERIFIED_BYTES)

@@ -270,7 +270,7 @@ class BodyReader:
             raise Busy(
                 "too many large requests at once",
                 why="earlier requests fill the memory for bodies",
-                mend="try again later, or raise serving.request_bytes_max, which that memory grows with",
+                mend="try again later, or raise serving.request_bytes_max to enlarge that memory",
             ) from None
         finally:
             reading.room = None

@@ -159,7 +159,7 @@ async def test_at_a_site_that_needs_no_token_the_request_has_none(sites, browser
         text = await copy_request(browser, language)
         assert f"http://{shop.http}/" in text
         assert "TOKEN" not in text
-        assert "atoll" in await run_copied(text, language, tmp_path)
+        assert "atoll" in (await run_copied(text, language, tmp_path)).lower()  # the model samples its first word
     await browser.go(hub.json("ui")["url"] + "/models")
     await browser.until("!!document.querySelector('.models-table')")
 

@@ -220,3 +220,18 @@ def test_an_adapter_waits_for_room_on_the_disk(site, engine, tmp_path):
         wait_for(lambda: "No space left" in str(site.get("/1/downloads")["pending"]), 60, of=[site])
     wait_for(lambda: site.model("cramped", "1")["state"] == "ready", 60, of=[site])
     assert ask(site, "cramped")["adapter"] == "4"
+
+
+@pytest.mark.parametrize("engine", ["vllm"], indirect=True)
+def test_an_adapter_that_fails_to_load_on_demand_is_checked_again(site, engine, tmp_path):
+    site.cli(
+        "model", "push", str(save_adapter(tmp_path, r=4)), "--name", "again", "--base", engine, "--ignore-base-name"
+    )
+    for trial in (site.state_dir / "engines/unpacked/adapter-trials").iterdir():
+        if json.loads(trial.read_text())["rank"] == 4:
+            trial.write_text('{"rank": 99, "load_us": 1}')  # so its next load is refused
+    since = len(site.log())
+    psutil.Process(site.pid_of(f"{engine} {engine}:1")).kill()
+    site.wait_for_log(f"{engine} {engine}:1 ended", since)
+    assert post(site, "again").status_code != 200
+    wait_for(lambda: post(site, "again").status_code == 200, 60, of=[site])

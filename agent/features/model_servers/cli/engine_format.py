@@ -238,12 +238,12 @@ def _report_needs(needs: GpuNeeds, config: Mapping[str, Any]) -> None:
 
 
 def _note_context(engine: str, options: Mapping[str, str], config: Mapping[str, Any]) -> None:
-    """VLLM and SGLang shorten the context to what fits, and a site gives them the fewest GPUs that it can."""
+    """Say how to get the whole context: a site gives the fewest GPUs that it can, and the engine takes what fits."""
     own = read_number(text_config(config), "max_position_embeddings")
     if ENGINES[engine].needs_gpu and own > DEFAULT_CONTEXT and not find_option(options, CONTEXT):
         option = "context-length" if engine == SGLANG.name else "max-model-len"
         note(
-            f"atoll: sites promise it texts of {DEFAULT_CONTEXT:,} tokens, and longer ones only as far as they fit;"
+            f"atoll: sites make room for a context of {DEFAULT_CONTEXT:,} tokens, and longer requests may be refused;"
             f" for all of its {own:,}, add --engine-option {option}={own}"
         )
 

@@ -272,7 +272,7 @@ class OpenAiApi:
             return await self._respond_to_json(request, body, content, partial(self._answer, is_chat=is_chat))
 
     def _read_body(self, request: web.Request, client: Client) -> AbstractAsyncContextManager[bytes]:
-        """A long prompt waits for memory as long as it may wait in a queue, since answers to others take as long."""
+        """Wait for memory until the request's deadline, because other prompts keep theirs until they are answered."""
         return self._bodies.body(request, client.application.name, deadline=read_deadline(self._state, request.headers))
 
     async def _respond(self, request: web.Request, answer: Responder) -> web.StreamResponse:

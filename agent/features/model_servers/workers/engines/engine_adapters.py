@@ -148,8 +148,6 @@ class EngineAdapters:
                 self.take(held)
             except NoResponse as error:  # another try would only end the next engine too
                 raise UsageError(f"{self._engine.label} has not loaded it in time", why=error.why) from None
-            except Busy:  # the disk is full, and ``take`` has reported that
-                return
             except Unreachable:
                 time.sleep(RETRY_S)  # the engine is started again
             else:
@@ -163,10 +161,10 @@ class EngineAdapters:
 
     def _refuse(self, key: bytes, error: Exception) -> None:
         self._remove(key)
-        if isinstance(error, OSError):  # the site is to blame, and the control process sends the adapter again
-            self._report(refusal(key, _cannot_unpack(error), is_temporary=True))
-        else:
-            self._report(refusal(key, error))
+        if isinstance(error, OSError):
+            error = _cannot_unpack(error)
+        # If the site is to blame, the control process sends the adapter again.
+        self._report(refusal(key, error, is_temporary=isinstance(error, Busy)))
 
     def _remove(self, key: bytes) -> None:
         with self._lock:
@@ -242,12 +240,14 @@ class EngineAdapters:
                 self._report(AdapterInMemory(unused.message.key, unused.load_us))
                 self._unload(unused)
             begun = time.monotonic()
-            self._unpack(held)
             try:
+                self._unpack(held)
                 with self._watching():
                     self._engine.load_adapter(self._server, held.adapter)
-            except UsageError:
-                self._trials.forget(held.archive)
+            except UsageError as error:
+                if held.is_ready:  # no longer: the control process sends it again, and a new trial decides
+                    self._trials.forget(held.archive)
+                    self._report(refusal(held.message.key, error, is_temporary=True))
                 raise
             held.load_us = max(1, round((time.monotonic() - begun) * 1e6))
             with self._lock:
@@ -276,9 +276,6 @@ class EngineAdapters:
             _unpack_into(folder, held.archive)
         except (Malformed, OSError) as error:
             shutil.rmtree(folder, ignore_errors=True)
-            # It is not ready until the control process has sent it again, and it has passed a new trial.
-            self._trials.forget(held.archive)
-            self._report(refusal(held.message.key, _cannot_unpack(error), is_temporary=True))
             raise _cannot_unpack(error) from None
 
     def _use_if_loaded(self, held: HeldAdapter) -> bool:

@@ -171,4 +171,4 @@ def test_the_push_says_how_to_get_the_whole_context(folder, capsys):
     prepare(folder, "--engine", "vllm")
     assert "add --engine-option max-model-len=131072" in capsys.readouterr().err
     prepare(folder, "--engine", "vllm", "--engine-option", "max-model-len=32768")
-    assert "promise" not in capsys.readouterr().err
+    assert "--engine-option" not in capsys.readouterr().err
