@@ -38,6 +38,9 @@ typical for CPUs, and is assumed until it has been measured.
 """
 SLOWING_MAX: Final = 2.0
 """A larger slowdown than this is not caused by the concurrent requests."""
+_PROMPT: Final = 0
+_ANSWER: Final = 1
+"""Positions of the two kinds of token in ``TokenTimes``."""
 
 
 class TokenTimes(NamedTuple):
@@ -72,6 +75,9 @@ class _Mean:
         self.total += total - FORGOTTEN * self.total
         self.weight += weight - FORGOTTEN * self.weight
 
+    def clear(self) -> None:
+        self.total = self.weight = 0.0
+
 
 class TokenMeter:
     """Measures the times of one language model at this site, and how long its answers are."""
@@ -81,8 +87,8 @@ class TokenMeter:
         times = self._first = assumed_times(standard_us)
         self._alone = [_Mean(seconds) for seconds in times]
         self._shared = [_Mean(0.0, 0.0) for _ in times]
-        self._together = _Mean(0.0, 0.0)
-        """Requests that ran together while ``_shared`` was measured."""
+        self._together = [_Mean(0.0, 0.0) for _ in times]
+        """Requests that ran together while ``_shared`` was measured, with the same weights."""
         self._slowing = slowing
         self._answers = _Mean(ANSWER_TOKENS)
         self._recent = [deque[float](maxlen=USUAL_RUNS) for _ in times]
@@ -90,15 +96,15 @@ class TokenMeter:
 
     def forget_stall(self) -> None:
         """Return to the usual times where the averages are far above them."""
-        for recent, alone, shared in zip(self._recent, self._alone, self._shared, strict=True):
+        for recent, alone, shared, batch in zip(self._recent, self._alone, self._shared, self._together, strict=True):
             if not recent:
                 continue
             usual_us = max(sorted(recent)[len(recent) // 4], 1.0)
             if alone.value > STALL_FACTOR * usual_us:
                 alone.total = usual_us * alone.weight
-            if shared.weight and shared.value > STALL_FACTOR * usual_us * self._together.value:
-                shared.total = 0.0
-                shared.weight = 0.0
+            if shared.weight and shared.value > STALL_FACTOR * usual_us * batch.value:
+                shared.clear()
+                batch.clear()
 
     @property
     def answer_tokens(self) -> int:
@@ -112,31 +118,37 @@ class TokenMeter:
         """
         memory = exp(-idle_s / FADE_S)
         found = []
-        for first_us, alone, shared in zip(self._first, self._alone, self._shared, strict=True):
-            time_us = self._time_us(alone, shared, together)
+        for first_us, alone, shared, batch in zip(self._first, self._alone, self._shared, self._together, strict=True):
+            time_us = self._time_us(alone, shared, batch, together)
             found.append(min(time_us, memory * time_us + (1 - memory) * first_us))
         return TokenTimes(*found)
 
-    def _time_us(self, alone: _Mean, shared: _Mean, together: int) -> float:
-        alone_us, slowing = alone.value, self._slowing
-        if shared.weight and self._together.weight:
-            alone_us = min(alone_us, shared.value)  # a larger time alone was measured long ago
-            slowing = (shared.value / alone_us - 1) / (self._together.value - 1)
-        return alone_us * (1 + (together - 1) * min(slowing, SLOWING_MAX))
+    def _time_us(self, alone: _Mean, shared: _Mean, batch: _Mean, together: int) -> float:
+        if not shared.weight:
+            return alone.value * (1 + (together - 1) * self._slowing)
+        alone_us = min(alone.value, shared.value)  # a larger time alone was measured long ago
+        slowing = min((shared.value / alone_us - 1) / (batch.value - 1), SLOWING_MAX)
+        measured = min(together, batch.value)
+        # Two requests say little about hundreds, and a guess that is too large would get requests refused.
+        beyond = (together - measured) * min(slowing, self._slowing)
+        return alone_us * (1 + (measured - 1) * slowing + beyond)
 
     def add(self, ran: RunStats, together: int = 1) -> None:
         """Record a complete answer; ``together``: how many requests ran at the same time."""
         if ran.prompt_tokens and not ran.prompt_us:  # its times are not typical
             return
-        prompt_us, answer_us = self._alone if together == 1 else self._shared
         self.runs += 1
-        if together > 1:
-            self._together.add(together, 1)
         if ran.prompt_tokens and not ran.is_estimate:  # an estimate includes cached tokens
-            prompt_us.add(ran.prompt_us, ran.prompt_tokens)
-            self._recent[0].append(ran.prompt_us / ran.prompt_tokens)
+            self._add_tokens(_PROMPT, ran.prompt_us, ran.prompt_tokens, together)
         if ran.answer_tokens > 1:  # the first token's time counts as part of the prompt
-            answer_us.add(ran.run_us - ran.prompt_us, ran.answer_tokens - 1)
-            self._recent[1].append((ran.run_us - ran.prompt_us) / (ran.answer_tokens - 1))
+            self._add_tokens(_ANSWER, ran.run_us - ran.prompt_us, ran.answer_tokens - 1, together)
         if ran.answer_tokens:
             self._answers.add(ran.answer_tokens, 1)
+
+    def _add_tokens(self, kind: int, total_us: int, tokens: int, together: int) -> None:
+        self._recent[kind].append(total_us / tokens)
+        if together == 1:
+            self._alone[kind].add(total_us, tokens)
+        else:
+            self._shared[kind].add(total_us, tokens)
+            self._together[kind].add(together * tokens, tokens)

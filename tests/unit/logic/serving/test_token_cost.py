@@ -66,3 +66,24 @@ def test_a_stall_is_forgotten_but_lasting_slowness_is_not(slow_runs, expected) -
         meter.add(ran(100, 100, times))
     meter.forget_stall()
     assert tuple(meter.times()) == pytest.approx(expected, rel=0.01)
+
+
+def test_a_few_short_answers_after_a_full_batch_do_not_inherit_its_slowness() -> None:
+    meter, alone, full = TokenMeter(1, slowing=0.05), TokenTimes(100, 10_000), TokenTimes(400, 40_000)
+    meter.add(ran(1000, 1000, alone))
+    for _ in range(20):
+        meter.add(ran(4000, 4000, full), together=256)
+    for _ in range(15):
+        meter.add(ran(6, 6, alone), together=2)
+    assert tuple(meter.times(256)) == pytest.approx(tuple(full), rel=0.1)
+    assert tuple(meter.times(2)) == pytest.approx(tuple(alone), rel=0.1)
+
+
+def test_the_slowness_of_two_requests_is_not_multiplied_for_a_full_batch() -> None:
+    measured, unmeasured = TokenMeter(1, slowing=0.05), TokenMeter(1, slowing=0.05)
+    for meter in (measured, unmeasured):
+        meter.add(ran(1000, 1000, TokenTimes(100, 10_000)))
+    pair = TokenTimes(190, 19_000)
+    measured.add(ran(100, 100, pair), together=2)
+    assert tuple(measured.times(2)) == pytest.approx(tuple(pair), rel=0.01)
+    assert tuple(measured.times(256)) == pytest.approx(tuple(unmeasured.times(256)), rel=0.1)
