@@ -21,7 +21,7 @@ from agent.wire.worker_messages import AdapterInMemory, AdapterLoaded, ModelRefu
 REPORT_EVERY_S = 1.0
 """Adapters may enter and leave an engine's memory with every request."""
 SEND_AGAIN_S = 10.0
-"""After a worker could not load an adapter for now, as with a full disk."""
+"""The wait before an adapter is sent to its worker again after a temporary failure, such as a full disk."""
 
 
 @dataclass(slots=True)
