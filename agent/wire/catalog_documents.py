@@ -174,7 +174,10 @@ class ModelVersion(Body):
     outline: BaseOutline | None = omitted(None)
     """Set if its engine takes adapters. Pushes before 0.6 leave it out."""
     engine_options: Annotated[tuple[Annotated[str, AtMost(128)], ...], AtMost(64)] = omitted(())
-    """As ``--engine-option`` takes them, for display and for the next push. Sites use those in its archive."""
+    """The publisher's, as ``--engine-option`` takes them, for display and for the next push.
+
+    Sites use those in its archive, which also has the parsers that the push has chosen.
+    """
 
     @property
     def digest(self) -> Digest:

@@ -12,6 +12,7 @@ from daemon_cluster import Daemon, that_met, wait_for
 
 from agent.client import Client
 from tests.llama_cpp_programs import program
+from tests.unit.features.model_servers.chat_formats import FAMILIES
 from tests.unit.features.model_servers.peft_folders import make_model, save_adapter, save_folder
 from tests.unit.workers.tiny_gguf_models import generator
 
@@ -64,6 +65,21 @@ def test_a_folder_goes_to_a_site_with_its_engine_and_keeps_its_options(sites: li
     assert "tiny:3 runs in vllm dtype=half" in berlin.cli("model", "status", "tiny").stdout
     push(berlin, folder, "--name later --engine vllm --no-deploy")
     assert "so it is for paris" in berlin.cli("model", "deploy", "later:1").stderr
+
+
+def test_each_version_gets_the_parsers_of_its_own_template(sites: list[Daemon], tmp_path: Path) -> None:
+    berlin, _ = sites
+    folder = save_folder(tmp_path / "caller")
+
+    def push_as(family: str, line: str) -> dict[str, str]:
+        (folder / "chat_template.jinja").write_text(FAMILIES[family].facts.template)
+        done = berlin.cli("model", "push", str(folder), "--no-wait", "--json", *line.split())
+        return json.loads(done.stdout)["engine_options"]
+
+    assert push_as("Qwen3", "--engine vllm") == {"tool-call-parser": "hermes", "reasoning-parser": "qwen3"}
+    assert push_as("Llama", "") == {"tool-call-parser": "llama3_json"}
+    assert push_as("Qwen3", "--engine-option reasoning-parser=false") == {"tool-call-parser": "hermes"}
+    assert push_as("small Qwen3.5", "") == {"tool-call-parser": "qwen3_coder"}
 
 
 def test_an_adapter_is_bound_to_a_version_of_its_base(sites: list[Daemon], tmp_path: Path) -> None:

@@ -67,10 +67,11 @@ def _read(folder: Path, reason: str = "") -> TokenizerFiles:
         config |= read_json(folder / "special_tokens_map.json")
     texts = {name: token.get("content") if isinstance(token, dict) else token for name, token in config.items()}
     special = {name: text for name, text in texts.items() if name.endswith("_token") and isinstance(text, str)}
-    return TokenizerFiles(tokenizer, special, _templates(folder, config.get("chat_template")))
+    return TokenizerFiles(tokenizer, special, read_templates(folder, config.get("chat_template")))
 
 
-def _templates(folder: Path, given: Any) -> Mapping[str, str]:
+def read_templates(folder: Path, given: Any) -> Mapping[str, str]:
+    """Return the chat templates by name; ``given``: ``chat_template`` of ``tokenizer_config.json``."""
     files = {
         "default": folder / "chat_template.jinja",
         "tool_use": folder / "additional_chat_templates" / "tool_use.jinja",

@@ -29,10 +29,12 @@ from agent.features.model_servers.cli.engine_files import (
 )
 from agent.features.model_servers.cli.gguf_files import is_gguf
 from agent.features.model_servers.cli.gguf_format import GgufOptions
+from agent.features.model_servers.cli.parser_choice import choose_missing_parsers
 from agent.features.model_servers.cli.unconverted_models import check_no_conversion, explain_inherited, may_inherit
 from agent.features.model_servers.drivers.model_archive import Description
 from agent.features.model_servers.logic.base_outlines import list_base_names, outline_folder
 from agent.features.model_servers.logic.engine_options import CONTEXT, check_options, find_option
+from agent.features.model_servers.logic.engine_parsers import REASONING_PARSER, TOOL_PARSER
 from agent.features.model_servers.logic.engine_requests import FIELDS
 from agent.features.model_servers.logic.gpu_needs import (
     DEFAULT_CONTEXT,
@@ -78,6 +80,13 @@ def _read_given(texts: Iterable[str] | None) -> dict[str, str | None]:
         if found.setdefault(name, value) != value:
             raise UsageError(f"--engine-option gives {name!r:.80} two values", mend="leave one out")
     return found
+
+
+def _read_lasting(texts: Iterable[str] | None) -> dict[str, str]:
+    """Return what the next version inherits: the publisher's own options, and the parsers that are turned off."""
+    given = _read_given(texts)
+    turned_off = {name: "false" for name in (TOOL_PARSER, REASONING_PARSER) if given.get(name, "") is None}
+    return _read_engine_options(texts) | turned_off
 
 
 def _spell(values: Mapping[str, str]) -> tuple[str, ...]:
@@ -131,7 +140,7 @@ def _consult_site(client: AdminClient, options: PushOptions) -> PushOptions:
 def _inherit(options: PushOptions, former: ModelVersion) -> PushOptions:
     """Return the options with the engine of the version before, and with those of its options that are not given."""
     own, engine, named = options.get(EngineOptions), former.kind.engine, f"{former.name}:{former.version}"
-    earlier = _read_engine_options(former.engine_options)
+    earlier = _read_lasting(former.engine_options)
     if own.engine not in (None, engine):
         if earlier:
             note(f"atoll: the options of {named} for {ENGINES[engine].label} are dropped: {' '.join(_spell(earlier))}")
@@ -195,6 +204,8 @@ def _prepare(push: Push) -> PreparedModel:
 
     small, weights = choose_files(list_folder(root), root, check, root)
     config, task = read_json(root / CONFIG), _find_task(engine, root)
+    if task == GENERATE:
+        values |= choose_missing_parsers(engine, _read_given(own.engine_option), root, small)
     shards = [open_checked(path, push.stack) for path in weights]
     tensors = {name: tensor for path in weights for name, tensor in read_tensors(path).items()}
     length = sum(shard.bytes for shard in shards)
@@ -224,7 +235,7 @@ def _prepare(push: Push) -> PreparedModel:
         facts=facts,
         gpu_needs=needs,
         outline=outline,
-        engine_options=_spell(values),
+        engine_options=_spell(_read_lasting(own.engine_option)),
     )
 
 

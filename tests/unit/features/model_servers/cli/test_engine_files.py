@@ -16,6 +16,7 @@ from agent.features.model_servers.cli import engine_format
 from agent.features.model_servers.cli.engine_files import fetch_for_engine
 from agent.features.model_servers.drivers.model_archive import unpack_archive
 from agent.foundation.errors import UsageError
+from tests.unit.features.model_servers.chat_formats import FAMILIES
 from tests.unit.features.model_servers.peft_folders import change_json, save_folder
 
 pytestmark = pytest.mark.slow
@@ -54,6 +55,22 @@ def test_code_and_other_weights_stay_behind(folder, capsys):
     assert [Path(file.name).name for file in model.files[1:]] == [*description.weights]
     assert (len(description.weights), description.options) == (3, {"max-model-len": "64"})
     assert "neither published nor run" in capsys.readouterr().err
+
+
+def test_the_parsers_follow_from_the_template_unless_they_are_given(folder, capsys):
+    prepare(folder, "--engine=vllm")
+    assert "no chat template that takes tools, so requests that let it choose a tool" in capsys.readouterr().err
+    templates = {"default": "{{ messages }}", "tool_use": FAMILIES["Qwen3"].facts.template}
+    listed = [{"name": name, "template": template} for name, template in templates.items()]
+    change_json(folder / "tokenizer_config.json", chat_template=listed)
+    model, description, _ = prepare(folder, "--engine=vllm")
+    assert description.options == {"tool-call-parser": "hermes", "reasoning-parser": "qwen3"}
+    assert model.engine_options == ()
+    assert "tool-call-parser=hermes and reasoning-parser=qwen3" in "".join(capsys.readouterr())
+    given = ("reasoning-parser=false", "tool-call-parser=pythonic")
+    model, description, _ = prepare(folder, "--engine=sglang", *(f"--engine-option={option}" for option in given))
+    assert (description.options, model.engine_options) == ({"tool-call-parser": "pythonic"}, given)
+    assert prepare(folder, "--engine=transformers")[1].options == {}
 
 
 def test_the_pooling_of_an_embedding_model_travels(folder):
@@ -107,6 +124,7 @@ def leave_only_pickle(folder):
         (lambda folder: (folder / "tokenizer.json").write_text(POINTER), "git lfs pull"),
         (lambda folder: (folder / "tokenizer.json").write_text("{"), "no JSON"),
         (lambda folder: (folder / "tokenizer.json").unlink(), "has no tokenizer"),
+        (lambda folder: change_json(folder / "tokenizer_config.json", chat_template=[1]), "chat template or the added"),
         (lambda folder: (folder / "config.json").unlink(), "has no config.json"),
         (lambda folder: (folder / "adapter_config.json").touch(), "--base"),
         (lambda folder: change_json(folder / INDEX, weight_map={"a": "../x.safetensors"}), "no plain name"),
@@ -171,4 +189,4 @@ def test_the_push_says_how_to_get_the_whole_context(folder, capsys):
     prepare(folder, "--engine", "vllm")
     assert "add --engine-option max-model-len=131072" in capsys.readouterr().err
     prepare(folder, "--engine", "vllm", "--engine-option", "max-model-len=32768")
-    assert "--engine-option" not in capsys.readouterr().err
+    assert "--engine-option max-model-len" not in capsys.readouterr().err
