@@ -90,6 +90,8 @@ class Served(Struct):
     """A ``Device``; a later release may add some."""
     is_failing: bool = omitted(False)
     """Its recent requests have failed. This is only shown: each site routes by its own requests."""
+    context_tokens: Counter = omitted(0)
+    """The context length of a language model here, for display. Sites up to 0.6 neither send nor read it."""
 
 
 class Stage(IntEnum):

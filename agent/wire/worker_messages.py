@@ -147,7 +147,7 @@ class ModelLoaded(Struct):
     """What the model holds of the GPU's memory; by default, how much the free memory has fallen during the load."""
     is_cramped: bool = False
     """It has less context or fewer layers on the GPU than it would get if it were loaded with more room."""
-    context_tokens: int = 0
+    context_tokens: Counter = 0
     """The most tokens that a language model takes here, prompt and answer together; 0 if it is unknown."""
 
 

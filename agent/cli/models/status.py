@@ -28,6 +28,8 @@ class SiteRow(JsonObject):
     state: str
     reason: str
     download: Download | None
+    context_tokens: int = 0
+    """Only for a language model whose site tells it."""
 
 
 def status(args: argparse.Namespace) -> int:
@@ -94,11 +96,14 @@ def _site_rows(model: ListedVersion, found: DownloadList) -> list[SiteRow]:
             states[site] = "fetching", ""  # the reason is that of an earlier attempt
         elif state == "refused":  # gossip has no other word for a download that is stuck
             states[site] = "fetching", f"its download keeps failing; {reason}"
-    rows = []
+    rows = {}
     for site, (state, reason) in states.items():
         download = None if state == "ready" else downloads.get(site)
-        rows.append(SiteRow(model=":".join(key), site=site, state=state, reason=reason, download=download))
-    return rows
+        rows[site] = SiteRow(model=":".join(key), site=site, state=state, reason=reason, download=download)
+    for place in model.sites:
+        if place.context_tokens:
+            rows[place.name].context_tokens = place.context_tokens
+    return list(rows.values())
 
 
 def _with_pending(rows: list[SiteRow], pending: list[PendingModel]) -> list[SiteRow]:
@@ -116,6 +121,7 @@ def _print_site_rows(rows: list[SiteRow], nothing: str) -> None:
         speed = rank_slowest_first(row.download) if row.download and len(rows) > ROWS_MAX else ()
         return row.state == "ready", row.state in ("loading", "waiting"), speed
 
+    has_contexts = any(row.context_tokens for row in rows)
     cells = []
     for row in sorted(rows, key=rank)[:ROWS_MAX]:
         figures, reason = "", row.reason
@@ -123,8 +129,9 @@ def _print_site_rows(rows: list[SiteRow], nothing: str) -> None:
             figures = describe_figures(download)
             if reason in ("", BEING_FETCHED) or download.waits_for not in ("", "hours", "retry"):
                 reason = explain_download(download)
-        cells.append((row.model, row.site, row.state, figures, reason))
-    print_table(("model", "site", "state", "download", "why"), cells, nothing=nothing)
+        context = f"{row.context_tokens:,} tokens" if row.context_tokens else ""
+        cells.append((row.model, row.site, row.state, *[context] * has_contexts, figures, reason))
+    print_table(("model", "site", "state", *["context"] * has_contexts, "download", "why"), cells, nothing=nothing)
     if len(downloads := [row.download for row in rows if row.download]) > 1:
         print(summarize_downloads(downloads))
     if len(rows) > ROWS_MAX:

@@ -15,6 +15,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import replace
+from operator import attrgetter
 from typing import Literal, assert_never
 from weakref import WeakSet
 
@@ -397,7 +398,8 @@ class DedicatedWorkers:
             worker.links.limit(message.requests)
         worker.links.hold((message.key,), message.server_group, places)  # before the view that calls it ready
         before, ready = self._ready, model_ready([replace(message, passed_over=self._passed_over)])
-        if before is not None and (before.device, before.fallback) == (ready.device, ready.fallback):
+        shown = attrgetter("device", "fallback", "context_tokens")
+        if before is not None and shown(before) == shown(ready):
             return
         self._ready = ready
         if self._is_wanted:

@@ -172,7 +172,8 @@ class AdminModels:
         site, key = self._driver.site, model_key(version.name, version.version)
         own = site.identity.claims.name
         if (item := site.site_models.items.get(key)) is not None:
-            return [_place(own, self._state(item), self._reason(item), item.service_us, _device(item), _fallback(item))]
+            place = _place(own, self._state(item), self._reason(item), item.service_us, _device(item), _fallback(item))
+            return [_with_context(place, item.context_tokens if item.stage == "ready" else 0)]
         if site.site_blobs.overrides.is_unloaded(version.name, version.version):
             return [_place(own, "unloaded", self._decided(version))]
         if key in site.versions.baseless and version.name not in site.placement.loadable:
@@ -215,7 +216,8 @@ class AdminModels:
                 elif entry.key in failing:
                     state = "failing"
                     reason = f"atoll status at {name} says why"
-                found[entry.key].append(_place(name, state, reason, entry.service_us, device_name(entry.device)))
+                place = _place(name, state, reason, entry.service_us, device_name(entry.device))
+                found[entry.key].append(_with_context(place, entry.context_tokens))
         return found
 
     def _reason(self, item: ModelState) -> str:
@@ -396,6 +398,12 @@ def _place(
     name: str, state: str, reason: str, service_us: int = 0, device: str = "", fallback: str = ""
 ) -> ModelAtSite:
     return ModelAtSite(device=device, fallback=fallback, name=name, state=state, reason=reason, service_us=service_us)
+
+
+def _with_context(place: ModelAtSite, tokens: int) -> ModelAtSite:
+    if tokens:
+        place.context_tokens = tokens
+    return place
 
 
 def _device(item: ModelState) -> str:

@@ -220,6 +220,8 @@ def _stages(record: SiteRecord) -> list[tuple[bytes, int]]:
     return [(trial.rollout, trial.stage) for trial in record.trials]
 
 
-def _models(serving: tuple[Served, ...]) -> list[tuple[bytes, bool, int, bool]]:
-    """Which models are served, refused or failing, and on which devices, without their run times."""
-    return [(served.key, served.is_refused, served.device, served.is_failing) for served in serving]
+def _models(serving: tuple[Served, ...]) -> list[tuple[bytes, bool, int, bool, int]]:
+    """Which models are served, refused or failing, on which devices and with which context, without their run times."""
+    return [
+        (served.key, served.is_refused, served.device, served.is_failing, served.context_tokens) for served in serving
+    ]

@@ -449,9 +449,9 @@ class Site:
                 self._job_effects(self.site_jobs.step(job_id, job_event, now), now)
             case ModelReady(key) | ModelFailed(key, is_crash=False) if self.site_models.is_adapter(key):
                 self.site_blobs.adapter_changed(event, now)
-            case ModelReady(key, providers, metadata, service_us, device, fallback):
+            case ModelReady(key, providers, metadata, service_us):
                 self._outbox += self.site_models.ready(key, providers, metadata, service_us)
-                self.site_blobs.runs_on(key, device, fallback, self.settings, now)
+                self.site_blobs.runs_on(event, self.settings, now)
                 if self.versions.is_awaiting_successor or needs_code(metadata):
                     self.site_blobs.update_models(now)
                 self.site_blobs.schedule_rollout_check(now)

@@ -186,7 +186,7 @@ class JobEventReceived(Struct):
 
 
 class ModelReady(Struct):
-    """A model worker has loaded the model and run it once. It is repeated if the device changes."""
+    """A model worker has loaded the model and run it once. It is repeated if the device or the context changes."""
 
     key: bytes
     providers: tuple[str, ...]
@@ -195,6 +195,7 @@ class ModelReady(Struct):
     device: Device = Device.UNKNOWN
     fallback: str = ""
     """Why it does not run on the GPU, or only in part."""
+    context_tokens: int = 0
 
 
 class ModelFailed(Struct):

@@ -19,6 +19,8 @@ class ModelAtSite(JsonObject):
     device: str = ""
     fallback: str = ""
     """Why the answering site does not use its GPU for it."""
+    context_tokens: int = 0
+    """Only for a language model whose site tells it: the most tokens of a prompt and its answer there."""
 
 
 class ListedVersion(JsonObject):

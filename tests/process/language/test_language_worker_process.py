@@ -153,7 +153,7 @@ def worker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Worker]:
     assert (loaded.providers == (CUDA,)) != bool(loaded.passed_over), loaded
     metadata = json.loads(loaded.metadata)
     assert metadata["platform"] == "language"
-    assert metadata["parameters"]["context_length"] == "1024"
+    assert (metadata["parameters"]["context_length"], loaded.context_tokens) == ("1024", 1024)
     yield found
     found.channel.close()
     assert found.child.wait(PATIENCE_S) == 0, found.log.read_text()

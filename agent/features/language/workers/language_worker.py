@@ -63,6 +63,7 @@ class LanguageWorker:
         self._language = language
         self._settings = settings
         self._rows = settings.requests
+        self._context = 0
         self._threads = settings.threads or len(os.sched_getaffinity(0))
         self._gpu = GpuMemory(settings.gpu_memory_bytes)
         self._device = Device.CPU
@@ -113,6 +114,7 @@ class LanguageWorker:
             passed_over=self._passed_over,
             requests=self._rows,
             device=self._device,
+            context_tokens=self._context,
         )
         return requests, loaded
 
@@ -149,7 +151,7 @@ class LanguageWorker:
         )
         signature = language_signature(message.name, message.version, limits)
         generation = TextGeneration(decoder)
-        self._rows = decoder.rows
+        self._rows, self._context = decoder.rows, decoder.context
         self._control.text_bytes = lambda: generation.used_bytes
         return LanguageRequests(language, generation, signature, message.site, decoder.context)
 
@@ -176,6 +178,7 @@ class LanguageWorker:
         wanted = () if b"DynamicQuantizeLinear" in model or b"MatMulIntegerToFloat" in model else message.providers
         encoder, self._passed_over = open_model(build, encoders_differ, wanted, self._gpu)
         self._adopt(encoder)
+        self._context = settings.context
         limits = (("context_length", str(settings.context)), ("dimensions", str(encoder.width)))
         signature = language_signature(message.name, message.version, limits, settings.task)
         return EncoderRequests(encoder, tokenizer, settings, signature, message.site, self._settings.answer_bytes_max)

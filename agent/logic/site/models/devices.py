@@ -22,7 +22,7 @@ def model_ready(reports: Sequence[ModelLoaded]) -> ModelReady:
     device = max(devices) if len(devices) == 1 or Device.GPU not in devices else Device.SPLIT
     causes = dict.fromkeys(cause for report in reports for cause in report.passed_over)
     fallback = "" if device is Device.GPU else "; ".join(causes)
-    return ModelReady(last.key, last.providers, last.metadata, last.service_us, device, fallback)
+    return ModelReady(last.key, last.providers, last.metadata, last.service_us, device, fallback, last.context_tokens)
 
 
 def device_name(device: int) -> str:

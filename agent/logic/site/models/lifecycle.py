@@ -64,6 +64,8 @@ class ModelState:
     device: Device = Device.UNKNOWN
     fallback: str = ""
     """Why it does not run on the GPU, or only in part."""
+    context_tokens: int = 0
+    """The context length of a language model; 0 if it is unknown."""
     metadata: str = ""
     service_us: int = 0
     token_times: tuple[int, int] = (0, 0)

@@ -384,7 +384,7 @@ class SiteBlobs:
         if isinstance(event, ModelReady):
             effects = self.site_models.ready(event.key, event.providers, event.metadata, event.service_us)
             item = self.site_models.items[event.key]
-            item.device, item.fallback = event.device, event.fallback
+            item.device, item.fallback, item.context_tokens = event.device, event.fallback, event.context_tokens
         elif event.is_temporary:
             self.site_models.delayed(event.key, event.reason, event.metadata)
         else:
@@ -393,19 +393,19 @@ class SiteBlobs:
             self._emit(effect)
         self._adapters_at = min(self._adapters_at, now + len(self.site_models.items) / ADAPTERS_PER_S)
 
-    def runs_on(self, key: bytes, device: Device, fallback: str, site: SiteCapabilities, now: float) -> None:
+    def runs_on(self, event: ModelReady, site: SiteCapabilities, now: float) -> None:
         """Note what computes a model. If models fall back and none uses the GPU, the site has its CPU's capacity.
 
         Only a model on the GPU restores the capacity. If unloading did, the replica that has left would come back.
         """
         items = self.site_models.items
-        if key not in items:
+        if (item := items.get(event.key)) is None:
             return
-        items[key].device, items[key].fallback = device, fallback
+        item.device, item.fallback, item.context_tokens = event.device, event.fallback, event.context_tokens
         devices = {state.device for state in items.values() if state.stage == "ready"}
         if devices & {Device.GPU, Device.SPLIT}:
             self._update_record(LocalChanged(capacity=site.capacity), now)
-        elif device is Device.FALLBACK:
+        elif event.device is Device.FALLBACK:
             self._update_record(LocalChanged(capacity=min(site.capacity, site.cpu_capacity)), now)
 
     def gateway_answers(self, models: frozenset[bytes], now: float) -> None:
@@ -418,7 +418,9 @@ class SiteBlobs:
         # Only the first few have room for their token times, and requests for adapters are routed by their base's.
         items.sort(key=lambda entry: (not entry[1].version.kind.engine, entry[1].version.kind.is_adapter))
         serving = [
-            Served(key, item.service_us, False, *item.token_times, int(item.device), item.is_failing)
+            Served(
+                key, item.service_us, False, *item.token_times, int(item.device), item.is_failing, item.context_tokens
+            )
             for key, item in items
             if item.stage == "ready" and key in self.answered
         ]

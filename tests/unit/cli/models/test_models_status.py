@@ -33,3 +33,15 @@ def test_a_download_that_has_recovered_is_not_said_to_fail(monkeypatch, capsys):
     status.status(Mock(model="m", json=True))
     rows = json.loads(capsys.readouterr().out)["sites"]
     assert [row["site"] for row in rows if "keeps failing" in row["reason"]] == ["stuck"]
+
+
+def test_each_site_that_tells_its_context_is_shown_with_it(monkeypatch, capsys):
+    older = {"name": "older", "state": "ready", "reason": ""}
+    sites = [older, older | {"name": "tight", "context_tokens": 12_288}]
+    model = {"name": "m", "version": "1", "deployed": True, "sites": sites}
+    answer = {"downloads": [], "silent": [], "not_asked": 0, "models": [model]}
+    monkeypatch.setattr(status, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
+    monkeypatch.setattr(status, "open_scaling_reports", lambda _: Mock(read=Mock(return_value=Mock(models=[]))))
+    status.status(Mock(model="m", json=False))
+    rows = [line.split()[1:5] for line in capsys.readouterr().out.splitlines() if "ready" in line]
+    assert rows == [["older", "ready", "-", "-"], ["tight", "ready", "12,288", "tokens"]]

@@ -62,6 +62,15 @@ async def test_the_first_process_tries_the_model_and_the_others_follow(rig):
     await rig.workers.stop()
 
 
+async def test_the_site_is_told_when_the_context_changes(rig):
+    first, *_ = await rig.served()
+    rig.events.clear()
+    for tokens in (0, 8192, 8192):
+        first.says(replace(LOADED, context_tokens=tokens))
+    assert [event.context_tokens for event in rig.events] == [8192]
+    await rig.workers.stop()
+
+
 async def test_a_process_that_dies_at_a_request_is_started_at_once_and_the_model_keeps_its_name(rig):
     first, *_ = await rig.served()
     rig.note_running(first, KEY)

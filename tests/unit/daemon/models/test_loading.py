@@ -138,6 +138,20 @@ async def test_a_model_that_cannot_be_loaded_is_told_with_its_reason() -> None:
     assert rig.shown == []
 
 
+async def test_the_list_has_the_context_at_this_site_and_at_others() -> None:
+    rig = Rig()
+    rig.world.meet(rig.node, other := rig.world.add())
+    for node in (rig.node, other):
+        rig.world.feed(node, BlobStored(model().manifest))
+    rig.node.refuses.clear()
+    rig.world.submit(rig.node, model(), deployment(sites=("site-1", "site-2")))
+    rig.world.run(5)
+    for node, tokens in ((rig.node, 4096), (other, 8192)):
+        rig.world.feed(node, ModelReady(KEY, ("CPU",), "{}", 1, context_tokens=tokens))
+    rig.world.run(5)
+    assert [place["context_tokens"] for place in rig.admin.models()[0].sites] == [4096, 8192]
+
+
 async def test_a_quarantined_model_names_the_command_that_frees_it() -> None:
     rig = Rig()
     rig.publish()

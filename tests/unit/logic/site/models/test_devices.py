@@ -46,3 +46,16 @@ def test_others_see_a_fallback_and_the_capacity_of_the_cpu_until_the_gpu_works_a
         world.run(5)
         member = one.site.swim.members()[other.site.me]
         assert ([served.device for served in member.serving], member.record.capacity) == ([device], capacity)
+
+
+def test_others_see_the_context_that_an_engine_has_after_each_start() -> None:
+    world = World()
+    one, other = world.add(), world.add()
+    world.meet(one, other)
+    world.feed(other, BlobStored(model().manifest))
+    world.submit(one, model(), deployment(sites=("site-2",)))
+    world.run(5)
+    for tokens in (32_768, 8192):
+        world.feed(other, model_ready([replace(GPU, context_tokens=tokens)]))
+        world.run(5)
+        assert [served.context_tokens for served in one.site.swim.members()[other.site.me].serving] == [tokens]

@@ -377,7 +377,8 @@ function state(row) {
 /** @param {Place} row */
 function device(row) {
   const shown = row.device?.includes(" ") ? badge("warning", row.device) : row.device || "–";
-  return row.fallback ? element("div", {}, shown, element("span", { class: "why" }, row.fallback)) : shown;
+  const remarks = [row.context_tokens && `context of ${row.context_tokens.toLocaleString("en")} tokens`, row.fallback].filter(Boolean);
+  return remarks.length ? element("div", {}, shown, element("span", { class: "why" }, remarks.join("; "))) : shown;
 }
 
 /**
