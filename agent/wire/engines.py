@@ -19,13 +19,19 @@ class EngineKind(Struct, kw_only=True):
     takes_adapters: bool = False
     needs_gpu: bool = False
     """It does not run on a CPU."""
+    tested_version: str = ""
+    """The release of its Python package that the tests run and the manual installs; empty if none is fixed."""
 
 
 LLAMA_SERVER: Final = EngineKind(
     name="llama-server", label="llama-server", feature=Feature.LLAMA_SERVER, takes_adapters=True
 )
-VLLM: Final = EngineKind(name="vllm", label="vLLM", feature=Feature.VLLM, takes_adapters=True, needs_gpu=True)
-SGLANG: Final = EngineKind(name="sglang", label="SGLang", feature=Feature.SGLANG, takes_adapters=True, needs_gpu=True)
+VLLM: Final = EngineKind(
+    name="vllm", label="vLLM", feature=Feature.VLLM, takes_adapters=True, needs_gpu=True, tested_version="0.36.0"
+)
+SGLANG: Final = EngineKind(
+    name="sglang", label="SGLang", feature=Feature.SGLANG, takes_adapters=True, needs_gpu=True, tested_version="1.0.2"
+)
 TRANSFORMERS_SERVE: Final = EngineKind(
     name="transformers", label="transformers serve", feature=Feature.TRANSFORMERS_SERVE
 )

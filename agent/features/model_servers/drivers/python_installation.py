@@ -29,6 +29,22 @@ class PythonInstallation:
     python: Path
     """Runs the program. The other programs of its environment, such as ``ninja``, are beside it."""
 
+    def find_package(self, name: str) -> Path | None:
+        """Return the ``.dist-info`` folder of a package; ``name`` has ``_`` for ``-``."""
+        libraries = (path for path in self.paths if path.name == "lib")
+        return next(
+            (found for path in libraries for found in path.glob(f"python3*/*-packages/{name}-*.dist-info")), None
+        )
+
+    def find_version(self, name: str) -> str:
+        """Return a package's version without a suffix such as ``+cu130``; empty if it is not installed."""
+        package = self.find_package(name)
+        return "" if package is None else package.stem.removeprefix(f"{name}-").partition("+")[0]
+
+    def has_headers(self, python: str) -> bool:
+        """Whether extensions can be compiled for a Python such as ``python3.14``."""
+        return any((path / python / "Python.h").exists() for path in self.paths if path.name == "include")
+
 
 def find_installation(program: Path) -> PythonInstallation:
     """Find the environment of a script: a venv, a conda environment, or a Python's own.

@@ -12,6 +12,7 @@ from agent.config.sections.serving import EngineSection
 from agent.config.settings import SiteSettings
 from agent.drivers.hardware.detect import detect_hardware
 from agent.features.model_servers.cli import engine_checks
+from agent.wire.engines import SGLANG, VLLM
 
 pytestmark = pytest.mark.process
 
@@ -62,3 +63,44 @@ def test_it_names_what_the_system_refuses(monkeypatch, question, answer, mend) -
     monkeypatch.setattr(engine_checks, question, lambda *_: answer)
     finding = check(monkeypatch, "transformers", EngineSection(sys.executable))
     assert (finding.ok, mend in finding.mend) == (False, True), finding
+
+
+def install(root: Path, name: str, files: set[str]) -> str:
+    """Make an environment of Python 3.14 with these packages and other files; return the engine's program."""
+    for file in {"bin/python", f"bin/{name}", *files}:
+        path = root / (file if "/" in file else f"lib/python3.14/site-packages/{file}.dist-info/METADATA")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch(0o755)
+    (root / "bin" / name).write_text(f"#!{root}/bin/python\n")
+    return str(root / "bin" / name)
+
+
+HEADERS, TESTED = "include/python3.14/Python.h", f"vllm-{VLLM.tested_version}"
+CUBIN, JIT_CACHE = "flashinfer_cubin-0.7.6", "flashinfer_jit_cache-0.7.6+cu130"
+COMPLETE = {"bin/gcc", HEADERS, TESTED, "flashinfer_python-0.7.6", CUBIN, JIT_CACHE}
+
+
+@pytest.mark.parametrize(
+    ("changed", "word", "told"),
+    [
+        (set(), "ok", "the tested version"),
+        ({"bin/gcc", "bin/clang"}, "ok", "the tested version"),
+        ({TESTED, "vllm-0.8.3"}, "advice", f"install vllm=={VLLM.tested_version}"),
+        ({TESTED}, "advice", "its Python has no package vllm"),
+        ({"bin/gcc"}, "PROBLEM", "its sandbox finds no gcc"),
+        ({HEADERS, "include/python3.13/Python.h"}, "PROBLEM", "apt install python3.14-dev"),
+        ({CUBIN}, "advice", "bin/vllm download-kernels"),
+        ({CUBIN, "flashinfer_cubin-0.6.0"}, "PROBLEM", "does not load beside flashinfer_cubin 0.6.0"),
+    ],
+)
+def test_it_checks_what_an_engine_needs_on_a_gpu(monkeypatch, tmp_path, changed, word, told) -> None:
+    monkeypatch.setattr(engine_checks, "COMPILER_PATH", str(tmp_path / "nowhere"))
+    finding = check(monkeypatch, "vllm", EngineSection(install(tmp_path, "vllm", COMPLETE ^ changed)), ("0",))
+    assert (finding.word, told in f"{finding.evidence} {finding.mend}") == (word, True), finding
+
+
+def test_sglang_also_needs_a_compiler_for_cxx_which_the_operator_may_name(monkeypatch, tmp_path) -> None:
+    monkeypatch.setattr(engine_checks, "COMPILER_PATH", str(tmp_path / "nowhere"))
+    program = install(tmp_path, "sglang", {"bin/gcc", "bin/g++-14", HEADERS, f"sglang-{SGLANG.tested_version}"})
+    assert "finds no c++" in check(monkeypatch, "sglang", EngineSection(program), ("0",)).evidence
+    assert check(monkeypatch, "sglang", EngineSection(program, variables=("CXX=g++-14",)), ("0",)).word == "ok"
