@@ -49,7 +49,7 @@ class GpuNeeds(Struct):
     """What an engine needs of a site's GPUs for one copy of a model."""
 
     bytes: Counter
-    """The weights, and the KV cache of one long request. The GPUs of a copy divide that among them."""
+    """The weights, the KV cache of one long request, and the states of a few. The GPUs of a copy divide that."""
     counts: Annotated[tuple[Annotated[int, Range(1, 64)], ...], AtMost(8)] = (1,)
     """The numbers of GPUs among which the engine can divide the model, ascending. A site takes the first that fits."""
     share: Annotated[float, Range(0.0, 1.0)] = 0.0
@@ -61,6 +61,10 @@ class GpuNeeds(Struct):
     """
     adapter_bytes_each: Counter = 0
     """The part of which each GPU has a copy."""
+    request_bytes: Counter = omitted(0)
+    """The state that each running request has in layers with Mamba or linear attention. Sites up to 0.6 ignore it."""
+    requests: Counter = omitted(0)
+    """The most requests that the publisher wants a copy to run at once; 0: as many as the site allows."""
 
 
 MODULES_MAX = 48

@@ -35,6 +35,7 @@ from agent.drivers.system.ticks import sleep_until_tick
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.valid_name_patterns import MODEL
+from agent.logic.serving.engine_memory import limit_requests
 from agent.logic.serving.model_placement import OVERFLOW, Place
 from agent.logic.site.site_events_and_effects import (
     LoadModel,
@@ -324,7 +325,11 @@ class Workers:
             cpu_only = replace(settings.device, providers=())
             return replace(launch, settings=replace(settings, device=cpu_only))
         if at.promise and isinstance(settings, EngineSettings):
-            launch = replace(launch, settings=replace(settings, gpus=at.devices, gpu_share=at.promise.share))
+            needs, total_bytes = plan.find_gpu_needs(version), self.placer.ledger.reading(at.device).total_bytes
+            assert needs is not None, "only a model with needs gets a promise"
+            requests = limit_requests(settings.requests, needs, at.promise, total_bytes)
+            settings = replace(settings, gpus=at.devices, gpu_share=at.promise.share, requests=requests)
+            launch = replace(launch, settings=settings)
         gpus = plan.gpus_for(version) if at.device == OVERFLOW else at.devices
         if at.device == OVERFLOW and not plan.llama_server_chooses_gpus:
             gpus = self.placer.list_unpromised(gpus)

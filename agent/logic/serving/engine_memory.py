@@ -24,11 +24,14 @@ CONTEXT_BYTES: Final = 1 << 29
 ADAPTER_ROOM_SHARE, ADAPTER_ROOM_BYTES = 0.2, 3 << 30
 """Adapter slots may take this share of a model's own memory, or this much if that is more. A dense model with 16 bits
 keeps the default slots. In a mixture of experts, each slot has room for every expert."""
+RESERVED_STATES: Final = 4
+"""``GpuNeeds.bytes`` has the states of this many requests, unless the publisher allows fewer."""
 VLLM_RANKS: Final = (1, 8, 16, 32, 64, 128, 256, 320, 512)
 """The values of its ``--max-lora-rank``."""
 _NO_CACHE: Final = re.compile(
     "No available memory for the cache blocks|larger than the available KV cache memory|not enough GPU memory"
     "|no GPU memory for the KV cache|Not enough memory. Please try to increase"
+    "|exceeds available Mamba cache blocks|Not enough GPU memory for hybrid|state cache is too small to serve"
 )
 """How vLLM and SGLang say that too little is left beside the weights."""
 
@@ -71,6 +74,19 @@ def limit_adapter_slots(settings: EngineSettings, needs: GpuNeeds) -> EngineSett
         return settings
     affordable = int(max(ADAPTER_ROOM_SHARE * needs.bytes, ADAPTER_ROOM_BYTES) // slot_bytes)
     return replace(settings, adapters_in_batch=max(1, min(settings.adapters_in_batch, affordable)))
+
+
+def limit_requests(requests: int, needs: GpuNeeds, promise: Promise, total_bytes: int) -> int:
+    """Return how many of a site's ``requests`` a copy runs at once: vLLM does not start without a state for each.
+
+    ``needs`` has the site's adapter slots, and ``total_bytes`` is the memory of each GPU, or 0 if that is unknown.
+    """
+    requests = min(requests, needs.requests or requests)
+    if not (needs.request_bytes and total_bytes):
+        return requests
+    count = len(promise.gpus)
+    spare_bytes = max(0, count * (promise.share * total_bytes - _count_bytes_each(needs, count)))
+    return min(requests, RESERVED_STATES + int(spare_bytes // needs.request_bytes))
 
 
 def with_adapter_slots(needs: GpuNeeds, slots: AdapterSlots) -> GpuNeeds:

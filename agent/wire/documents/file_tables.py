@@ -80,6 +80,8 @@ class GpuNeedsTable(Struct):
     share: Annotated[float, Between(0.0, 1.0)] = 0.0
     adapter_bytes: Annotated[int, Between(0, 2**62)] = 0
     adapter_bytes_each: Annotated[int, Between(0, 2**62)] = 0
+    request_bytes: Annotated[int, Between(0, 2**62)] = 0
+    requests: Annotated[int, Between(0, 2**62)] = 0
 
 
 class ModelTable(Struct):

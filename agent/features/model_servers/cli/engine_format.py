@@ -33,7 +33,13 @@ from agent.features.model_servers.cli.parser_choice import choose_missing_parser
 from agent.features.model_servers.cli.unconverted_models import check_no_conversion, explain_inherited, may_inherit
 from agent.features.model_servers.drivers.model_archive import Description
 from agent.features.model_servers.logic.base_outlines import list_base_names, outline_folder
-from agent.features.model_servers.logic.engine_options import CONTEXT, check_options, find_option
+from agent.features.model_servers.logic.engine_options import (
+    CONTEXT,
+    MTP_METHODS,
+    SPECULATION,
+    check_options,
+    find_option,
+)
 from agent.features.model_servers.logic.engine_parsers import REASONING_PARSER, TOOL_PARSER
 from agent.features.model_servers.logic.engine_requests import FIELDS
 from agent.features.model_servers.logic.gpu_needs import (
@@ -208,6 +214,7 @@ def _prepare(push: Push) -> PreparedModel:
         values |= choose_missing_parsers(engine, _read_given(own.engine_option), root, small)
     shards = [open_checked(path, push.stack) for path in weights]
     tensors = {name: tensor for path in weights for name, tensor in read_tensors(path).items()}
+    _check_speculation(values, config, tensors)
     length = sum(shard.bytes for shard in shards)
     needs = compute_gpu_needs(engine, values, config, length, is_float32=_is_float32(tensors.values()))
     names = tuple(path.relative_to(root).as_posix() for path in weights)
@@ -239,8 +246,23 @@ def _prepare(push: Push) -> PreparedModel:
     )
 
 
+def _check_speculation(options: Mapping[str, str], config: Mapping[str, Any], tensors: Iterable[str]) -> None:
+    has_layers = read_number(text_config(config), "num_nextn_predict_layers") or any("mtp" in name for name in tensors)
+    if (method := find_option(options, SPECULATION)) in MTP_METHODS and not has_layers:
+        raise UsageError(
+            f"the model cannot draft tokens with {method}",
+            why="it has no layers for multi-token prediction",
+            mend="choose n-grams, which work with every model",
+        )
+
+
 def _report_needs(needs: GpuNeeds, config: Mapping[str, Any]) -> None:
-    if count_cached_numbers(text_config(config)):
+    if needs.request_bytes:
+        current_reporter().finding(
+            f"a copy needs about {size(needs.bytes)} of memory to start; each running request has a state of"
+            f" {size(needs.request_bytes)}, and a site runs as many at once as fit"
+        )
+    elif count_cached_numbers(text_config(config)):
         current_reporter().finding(
             f"with the KV cache of one request, a copy needs about {size(needs.bytes)} of memory"
         )

@@ -2,7 +2,7 @@
 
 They have the names of the engine's own flags. None of them names a file, a program, an address or code.
 
-Source: the parsers of vLLM 0.36.0 and SGLang 1.0.1.
+Source: the argument parsers of both engines, in the versions of ``agent.wire.engines``.
 """
 
 import re
@@ -43,6 +43,9 @@ OPTIONS: Final[Mapping[str, Mapping[str, Values]]] = {
         "chat-template-content-format": Values("auto|string|openai", "auto, string or openai"),
         "model-impl": Values("auto|vllm|transformers", "auto, vllm or transformers"),
         "max-num-batched-tokens": NUMBER,
+        "max-num-seqs": NUMBER,
+        "spec-method": Values("ngram|mtp", "ngram or mtp; only a site's operator can name a draft model"),
+        "spec-tokens": NUMBER,
         "enable-expert-parallel": SWITCH,
         "enforce-eager": SWITCH,
         "language-model-only": SWITCH,
@@ -64,6 +67,11 @@ OPTIONS: Final[Mapping[str, Mapping[str, Values]]] = {
         "cuda-graph-backend-decode": Values("full|breakable|disabled", "full, breakable or disabled"),
         "cuda-graph-backend-prefill": Values("full|breakable|disabled", "full, breakable or disabled"),
         "disable-radix-cache": SWITCH,
+        "max-running-requests": NUMBER,
+        "speculative-algorithm": Values("NGRAM|NEXTN", "NGRAM or NEXTN; only a site's operator can name a draft model"),
+        "speculative-num-draft-tokens": NUMBER,
+        "speculative-num-steps": NUMBER,
+        "speculative-eagle-topk": NUMBER,
     },
     TRANSFORMERS_SERVE.name: {
         "max-model-len": NUMBER,
@@ -75,7 +83,20 @@ OPTIONS: Final[Mapping[str, Mapping[str, Values]]] = {
 CONTEXT: Final = ("max-model-len", "context-length")
 GPU_COUNT: Final = ("tensor-parallel-size", "tp-size")
 GPU_SHARE: Final = ("gpu-memory-utilization", "mem-fraction-static")
-"""The options that go into ``GpuNeeds``. The site gives the engine the last two itself, as it has placed the model."""
+REQUESTS: Final = ("max-num-seqs", "max-running-requests")
+"""The options that go into ``GpuNeeds``. The site gives the last three itself, as it has placed the model."""
+SPECULATION: Final = ("spec-method", "speculative-algorithm")
+DRAFT_TOKENS: Final = ("spec-tokens", "speculative-num-draft-tokens")
+MTP_METHODS: Final = ("mtp", "NEXTN")
+"""These draft with the model's own layers for multi-token prediction."""
+_NEEDED_BY: Final = {
+    "spec-method": ("spec-tokens",),
+    "spec-tokens": ("spec-method",),
+    "speculative-num-draft-tokens": ("speculative-algorithm",),
+    "speculative-num-steps": ("speculative-eagle-topk", "speculative-num-draft-tokens"),
+    "speculative-eagle-topk": ("speculative-num-steps",),
+}
+"""Without these others, the engine would ignore an option, or fail at its start."""
 
 
 def check_options(engine: str, options: Mapping[str, str]) -> None:
@@ -90,6 +111,8 @@ def check_options(engine: str, options: Mapping[str, str]) -> None:
             )
         if not re.fullmatch(allowed[name].pattern, value, re.ASCII):
             raise UsageError(f"{name} is {value!r:.80}", why=f"it takes {allowed[name].meaning}")
+        if missing := [other for other in _NEEDED_BY.get(name, ()) if other not in options]:
+            raise UsageError(f"{name} needs {' and '.join(missing)}", mend="give each with --engine-option")
 
 
 def find_option(options: Mapping[str, str], names: tuple[str, ...]) -> str:
@@ -99,5 +122,5 @@ def find_option(options: Mapping[str, str], names: tuple[str, ...]) -> str:
 
 def list_flags(options: Mapping[str, str]) -> list[str]:
     """Return checked options as arguments, without those that the site gives itself."""
-    given = {name: value for name, value in options.items() if name not in (*GPU_COUNT, *GPU_SHARE)}
+    given = {name: value for name, value in options.items() if name not in (*GPU_COUNT, *GPU_SHARE, *REQUESTS)}
     return [word for name, value in sorted(given.items()) for word in (f"--{name}", value) if word]

@@ -7,11 +7,21 @@ from math import prod
 from typing import Any, Final
 
 from agent.features.model_servers.logic.base_outlines import split_layer
-from agent.features.model_servers.logic.engine_options import CONTEXT, GPU_COUNT, GPU_SHARE, find_option
+from agent.features.model_servers.logic.engine_options import (
+    CONTEXT,
+    DRAFT_TOKENS,
+    GPU_COUNT,
+    GPU_SHARE,
+    REQUESTS,
+    SPECULATION,
+    find_option,
+)
+from agent.features.model_servers.logic.hybrid_layers import count_layers, count_state_bytes
 from agent.features.model_servers.logic.model_config import read_number, text_config
 from agent.foundation.errors import UsageError
+from agent.logic.serving.engine_memory import RESERVED_STATES
 from agent.wire.catalog_documents import GpuNeeds
-from agent.wire.engines import TRANSFORMERS_SERVE
+from agent.wire.engines import SGLANG, TRANSFORMERS_SERVE, VLLM
 
 DEFAULT_CONTEXT: Final = 8192
 """Tokens of the request that must fit if the publisher names no length."""
@@ -19,8 +29,11 @@ COUNTS: Final = (1, 2, 4, 8)
 COUNT_MAX: Final = 64
 """As ``GpuNeeds.counts``."""
 _WIDE: Final = ("float32", "float")
-_WITHOUT_CACHE: Final = ("linear_attention", "mamba", "conv")
-"""Entries of ``layer_types`` whose state does not grow with the text."""
+_STATES_PER_REQUEST: Final = {VLLM.name: 2, SGLANG.name: 5}
+"""Beside a request's own state, the engines keep copies for their prefix caches, and one for each drafted token."""
+_DEFAULT_DRAFT_TOKENS: Final = 12
+"""The most that SGLang chooses by itself."""
+_BYTES_MAX: Final = 1 << 60
 _MATRIX: Final = re.compile(r".*\.(?:weight|qweight|weight_packed)|.*\.experts\.\w+_proj(?:_blocks)?")
 """The second form has the matrices of all experts of a layer in one tensor."""
 _WITHOUT_ADAPTERS: Final = re.compile(r"vision|visual|audio|conv")
@@ -45,8 +58,19 @@ def compute_gpu_needs(
         weights_bytes = weights_bytes * number_bytes // (4 if is_float32 else 2)
     own_context = read_number(text, "max_position_embeddings") or DEFAULT_CONTEXT
     tokens = int(find_option(options, CONTEXT) or min(own_context, DEFAULT_CONTEXT))
-    needed = min(weights_bytes + tokens * count_cached_numbers(text) * number_bytes, 1 << 60)
-    return GpuNeeds(needed, _list_counts(engine, options, text), float(find_option(options, GPU_SHARE) or 0))
+    drafted = (
+        int(find_option(options, DRAFT_TOKENS) or _DEFAULT_DRAFT_TOKENS) if find_option(options, SPECULATION) else 0
+    )
+    request_bytes = count_state_bytes(text) * (_STATES_PER_REQUEST.get(engine, 0) + drafted)
+    requests = int(find_option(options, REQUESTS) or 0)
+    states_bytes = min(requests or RESERVED_STATES, RESERVED_STATES) * request_bytes
+    return GpuNeeds(
+        min(weights_bytes + tokens * count_cached_numbers(text) * number_bytes + states_bytes, _BYTES_MAX),
+        _list_counts(engine, options, text),
+        float(find_option(options, GPU_SHARE) or 0),
+        request_bytes=min(request_bytes, _BYTES_MAX),
+        requests=requests,
+    )
 
 
 def add_adapter_needs(
@@ -79,9 +103,7 @@ def add_adapter_needs(
 
 def count_cached_numbers(text: Mapping[str, Any]) -> int:
     """Return the numbers that a token takes in the KV cache at most; 0 if the settings do not tell."""
-    layers = read_number(text, "num_hidden_layers")
-    if isinstance(types := text.get("layer_types"), list):
-        layers = sum(kind not in _WITHOUT_CACHE for kind in types)
+    layers = count_layers(text).cached
     if latent := read_number(text, "kv_lora_rank"):  # multi-head latent attention, as in DeepSeek-V3
         return layers * (latent + read_number(text, "qk_rope_head_dim"))
     heads = read_number(text, "num_attention_heads")

@@ -10,6 +10,11 @@ _OTHER_NAMES: Final = {
     "num_key_value_heads": ("multi_query_group_num", "num_kv_heads"),
     "hidden_size": ("n_embd", "d_model"),
     "max_position_embeddings": ("n_positions", "max_seq_len", "seq_length"),
+    "state_size": ("mamba_d_state", "ssm_state_size"),
+    "mamba_num_heads": ("mamba_n_heads",),
+    "mamba_head_dim": ("mamba_d_head",),
+    "expand": ("mamba_expand",),
+    "num_nextn_predict_layers": ("mtp_num_hidden_layers", "num_mtp_modules"),
 }
 NUMBER_MAX: Final = 1 << 30
 """No size of a model is near it."""
@@ -24,6 +29,6 @@ def text_config(config: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def read_number(config: Mapping[str, Any], name: str) -> int:
-    """Return a size, also under the name that an older architecture has for it; 0 if it is not one whole number."""
+    """Return a size, also under the name that another architecture has for it; 0 if it is not one whole number."""
     values = (config.get(key) for key in (name, *_OTHER_NAMES.get(name, ())))
     return next((value for value in values if type(value) is int and 0 < value < NUMBER_MAX), 0)

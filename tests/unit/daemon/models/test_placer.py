@@ -81,7 +81,8 @@ async def rig(tmp_path, monkeypatch):
         providers=(CUDA, CPU),
         pinned_gpus=pins,
         engines={
-            name: EngineSettings(name, engine=name, gpus=gpus, adapters=32, adapter_rank_max=40) for name in ENGINES
+            name: EngineSettings(name, engine=name, gpus=gpus, adapters=32, adapter_rank_max=40, requests=256)
+            for name in ENGINES
         },
     )
     for child, free in zip(made.shared, (300, 1000), strict=True):
@@ -304,6 +305,21 @@ async def test_an_engine_gets_its_gpus_and_share_and_is_listed_on_each(large):
     assert large.on_gpus() == [["chat:1"], ["chat:1"]]
 
 
+@pytest.mark.parametrize(
+    ("needs", "requests"),
+    [
+        (GpuNeeds(19 * GIB), 256),
+        (GpuNeeds(19 * GIB, requests=16), 16),
+        (GpuNeeds(19 * GIB, requests=1000), 256),
+        (GpuNeeds(19 * GIB, request_bytes=GIB // 4), 4 + 4),  # 1.1 GiB are spare
+        (GpuNeeds(30 * GIB, (1, 2), request_bytes=GIB // 4), 4 + 40),  # 5.1 GiB on each
+    ],
+)
+async def test_an_engine_runs_no_more_requests_than_the_publisher_allows_and_have_a_state(large, needs, requests):
+    await large.push("chat", VLLM, GIB, needs=needs)
+    assert large.children[0].settings.requests == requests
+
+
 async def test_an_engine_that_can_never_fit_is_refused_without_a_start(large):
     await push_engine(large, "pinned", 30)
     assert (large.children, large.events[-1].is_temporary) == ([], False)
@@ -325,6 +341,9 @@ async def test_the_room_for_adapters_counts_with_the_rank_that_the_engine_gets(l
         ("torch.OutOfMemoryError: CUDA out of memory.", [1, 2]),
         ("ValueError: Cannot auto-fit max_model_len: not enough GPU memory available", [1, 2]),
         ("ValueError: Loaded weights leave no GPU memory for the KV cache", [1, 2]),
+        ("ValueError: max_num_seqs (256) exceeds available Mamba cache blocks (31). Each decode sequence", [1, 2]),
+        ("RuntimeError: Not enough GPU memory for hybrid (mamba/linear-attention) state cache.", [1, 2]),
+        ("RuntimeError: Hybrid (mamba/linear-attention) state cache is too small to serve any requests.", [1, 2]),
         ("ValueError: the architecture is not supported", [1]),
     ],
 )

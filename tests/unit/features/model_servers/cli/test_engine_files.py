@@ -73,6 +73,14 @@ def test_the_parsers_follow_from_the_template_unless_they_are_given(folder, caps
     assert prepare(folder, "--engine=transformers")[1].options == {}
 
 
+def test_only_a_model_with_layers_for_it_drafts_its_own_tokens(folder):
+    with pytest.raises(UsageError, match="no layers for multi-token prediction"):
+        prepare(folder, "--engine=sglang", "--engine-option=speculative-algorithm=NEXTN")
+    change_json(folder / "config.json", num_nextn_predict_layers=1)
+    _, description, _ = prepare(folder, "--engine=sglang", "--engine-option=speculative-algorithm=NEXTN")
+    assert description.options == {"speculative-algorithm": "NEXTN"}
+
+
 def test_the_pooling_of_an_embedding_model_travels(folder):
     (folder / "modules.json").write_text(json.dumps([{"path": ""}, {"path": "1_Pooling"}, {"path": "2_Normalize"}]))
     (folder / "1_Pooling").mkdir()
@@ -142,6 +150,10 @@ def test_a_folder_that_no_engine_could_load_is_refused(folder, damage, told):
     [
         ("--engine=vllm --engine-option=trust-remote-code", "cannot set 'trust-remote-code'"),
         ("--engine=vllm --engine-option=dtype=half --engine-option=dtype=auto", "two values"),
+        ("--engine=vllm --engine-option=spec-method=draft_model", "only a site's operator can name a draft model"),
+        ("--engine=vllm --engine-option=spec-model=acme", "cannot set 'spec-model'"),
+        ("--engine=vllm --engine-option=spec-method=ngram", "spec-method needs spec-tokens"),
+        ("--engine=sglang --engine-option=speculative-num-draft-tokens=4", "needs speculative-algorithm"),
         ("--engine=vllm --precision=int4", "--precision does nothing"),
         ("--engine=llama-server --engine-option=ctx-size=1", "cannot set options"),
         ("--base=smol --replicas=2", "follows its base"),
