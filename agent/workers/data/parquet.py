@@ -10,9 +10,8 @@ from typing import Any
 from uuid import UUID
 
 from arro3.core import Array, DataType, Field
-from arro3.io import read_parquet as open_parquet
 
-from agent.drivers.datasets.bounded_file import BoundedFile
+from agent.drivers.datasets.parquet_file import ParquetFile
 from agent.workers.data.column_buffer import Cell, Cells
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.sandbox.library_aborts import abort_reported_as
@@ -34,8 +33,8 @@ def read_parquet(path: Path) -> Cells:
         mend="write the Parquet file again, or allow more memory",
     )
     try:
-        with abort_reported_as(aborted), BoundedFile(path) as file:
-            return _cells(file, path.name)
+        with abort_reported_as(aborted), path.open("rb") as file:
+            return _cells(ParquetFile(file.fileno()), path.name)
     except (MemoryError, KeyboardInterrupt):
         raise
     except BaseException as error:  # noqa: BLE001 - a panic in Rust is no Exception
@@ -44,15 +43,14 @@ def read_parquet(path: Path) -> Cells:
         ) from None
 
 
-def _cells(file: BoundedFile, name: str) -> Cells:
-    schema = open_parquet(file).schema
-    fields = [schema.field(at) for at in range(len(schema))]
+def _cells(file: ParquetFile, name: str) -> Cells:
+    fields = [file.schema.field(at) for at in range(len(file.schema))]
     cells = Cells(name, [field.name for field in fields], "row")
     cells.opaque = _opaque_columns(file, fields, cells.rows_packed)
     converters = [_converter(field, is_opaque=at in cells.opaque) for at, field in enumerate(fields)]
     rows = chain.from_iterable(
         zip(*(convert(column) for convert, column in zip(converters, batch.columns, strict=True)), strict=True)
-        for batch in open_parquet(file, batch_size=cells.rows_packed)
+        for batch in file.read_batches(cells.rows_packed)
     )
     for number, row in enumerate(rows, start=1):
         cells.add(row, number)
@@ -60,11 +58,11 @@ def _cells(file: BoundedFile, name: str) -> Cells:
     return cells
 
 
-def _opaque_columns(file: BoundedFile, fields: list[Field], rows: int) -> set[int]:
+def _opaque_columns(file: ParquetFile, fields: list[Field], rows: int) -> set[int]:
     """Return the binary columns that are not text; older programs store text as binary, too."""
     binary = {at for at, field in enumerate(fields) if _is_binary(_plain_type(field))}
     opaque = {at for at in binary if _is_uuid(fields[at])}
-    for batch in open_parquet(file, batch_size=rows):
+    for batch in file.read_batches(rows):
         if opaque == binary:
             break
         opaque |= {at for at in binary - opaque if not all(map(_is_text, batch[at].to_pylist()))}

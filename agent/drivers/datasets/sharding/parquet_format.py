@@ -8,12 +8,13 @@ from typing import Any, Final
 from arro3.core import Array, DataType, Field, RecordBatch, Schema, Table
 from arro3.io import read_parquet, write_parquet
 
-from agent.drivers.datasets.bounded_file import BoundedFile
+from agent.drivers.datasets.parquet_file import ParquetFile
 from agent.drivers.datasets.sharding.column_checks import ColumnChecks
 from agent.drivers.datasets.sharding.format_interface import Block, SampleFormat
 from agent.drivers.datasets.sharding.parquet_schemas import give_one_schema
 from agent.drivers.datasets.sharding.source_files import SourceFile
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.delimited_layout import UNNAMED
 from agent.logic.datasets.index import ColumnKind, DatasetIndex, Shard
 
 BATCH_ROWS: Final = 256
@@ -31,13 +32,12 @@ class ParquetFormat(SampleFormat[Any]):
         """See ``SampleFormat``."""
         rows = 0
         try:
-            with BoundedFile(file.fileno(), closefd=False) as bounded:
-                for found in read_parquet(bounded, batch_size=BATCH_ROWS):
-                    batch = self._convert(source.name, found)
-                    filled = {name: batch.num_rows - batch[name].null_count for name in batch.column_names}
-                    self._columns.note_file(source.name, batch.num_rows, dict.fromkeys(filled, batch.num_rows), filled)
-                    rows += batch.num_rows
-                    yield _as_block(batch)
+            for found in ParquetFile(file.fileno()).read_batches(BATCH_ROWS):
+                batch = self._convert(source.name, found)
+                filled = {name: batch.num_rows - batch[name].null_count for name in batch.column_names}
+                self._columns.note_file(source.name, batch.num_rows, dict.fromkeys(filled, batch.num_rows), filled)
+                rows += batch.num_rows
+                yield _as_block(batch)
         except (GeneratorExit, KeyboardInterrupt, MemoryError, UsageError):
             raise
         except BaseException as error:  # noqa: BLE001 - a panic in Rust is no Exception
@@ -53,8 +53,11 @@ class ParquetFormat(SampleFormat[Any]):
             raise UsageError(f"{file} has no column {missing[0]!r}", why=f"it has {', '.join(names):.600}")
         if len(set(names)) < len(names):
             raise UsageError(f"{file} has two columns of one name", mend="rename one of them")
+        # pandas stores the index of a shuffled or filtered table, which is no data unless it has a name.
+        if not (wanted := wanted or tuple(name for name in names if not UNNAMED.fullmatch(name))):
+            raise UsageError(f"{file} has no column with a name", mend="name its columns")
         columns, fields = [], []
-        for name in wanted or names:
+        for name in wanted:
             column = batch[name]
             kind, stored = _find_kind(column.type)
             self._columns.note_kind(name, kind, file)

@@ -7,6 +7,7 @@ from pathlib import Path
 from uuid import UUID
 
 import numpy as np
+import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -96,6 +97,22 @@ def test_a_binary_column_is_text_only_if_all_its_cells_are(tmp_path: Path) -> No
 def test_each_compression_and_spark_s_timestamps(codec: str, tmp_path: Path) -> None:
     options = {"compression": codec, "use_deprecated_int96_timestamps": True, "store_schema": False}
     assert read(tmp_path / "a.parquet", pa.array([NOON] * 2), **options) == [DAY + 0.5] * 2
+
+
+def test_spark_s_times_are_exact_beyond_the_range_of_nanoseconds(tmp_path: Path) -> None:
+    options = {"use_deprecated_int96_timestamps": True, "store_schema": False}
+    times = pa.array([datetime(9999, 12, 31, tzinfo=UTC), datetime(1600, 1, 1, tzinfo=UTC)])
+    assert read(tmp_path / "a.parquet", times, **options) == ["9999-12-31T00:00:00", "1600-01-01T00:00:00"]
+    nested = pa.array([{"until": [until]} for until in times.to_pylist()])
+    assert read(tmp_path / "a.parquet", nested, **options)[0] == '{"until": ["9999-12-31T00:00:00"]}'
+    with pytest.raises(ConfigError, match=r"a map with INT96 times.*TIMESTAMP_MICROS"):
+        read(tmp_path / "a.parquet", pa.array([[("a", NOON)]] * 2, pa.map_(pa.string(), times.type)), **options)
+
+
+def test_the_index_that_pandas_has_stored_is_no_column(tmp_path: Path) -> None:
+    pd.DataFrame({"age": range(30, 40)}).iloc[[7, 2, 3, 9]].to_parquet(path := tmp_path / "a.parquet")
+    assert pq.read_schema(path).names == ["age", "__index_level_0__"]
+    assert [list(table) for table in read_local_data(LocalData(str(path)), {})] == [["age"]] * 2
 
 
 def test_a_page_header_that_claims_billions_of_numbers_is_refused_at_the_end_of_the_file(tmp_path: Path) -> None:

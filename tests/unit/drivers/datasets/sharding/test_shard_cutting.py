@@ -7,11 +7,12 @@ import os
 import resource
 import struct
 import tracemalloc
-from datetime import date
+from datetime import UTC, date, datetime
 from pathlib import Path
 from random import Random
 
 import numpy as np
+import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -346,6 +347,20 @@ def test_integers_that_float32_would_round_cause_a_warning(data, suffix):
     (warning,) = cutter.warn_of_rounding()
     assert warning.startswith("columns 'Wagon', 'debt': whole numbers are rounded")
     assert not [*cutter.warn_of_rounding(["wagon", "debt"])]
+
+
+def test_the_index_that_pandas_has_stored_is_left_out_unless_it_has_a_name(data):
+    shuffled = pd.DataFrame({"id": range(200), "age": 30}).sample(frac=1, random_state=0)
+    for table in (shuffled, shuffled.set_index("id", append=True)):
+        write(data, {"a.parquet": pa.Table.from_pandas(table)})
+        assert {column.name for column in cut(data)[0].columns} == {"id", "age"}
+
+
+def test_spark_s_times_are_exact_beyond_the_range_of_nanoseconds(data):
+    table = pa.table({"until" * 30: [datetime(9999, 12, 31, 1, 2, 3, 456789, UTC)] * 200, "id": range(200)})
+    data.mkdir(exist_ok=True)
+    pq.write_table(table, data / "a.parquet", use_deprecated_int96_timestamps=True, store_schema=False)
+    assert {row["until" * 30] for row in cut(data)[1]} == {"9999-12-31T01:02:03.456789"}
 
 
 @pytest.mark.parametrize("keep_order", [True, False])
