@@ -188,8 +188,8 @@ def _fixed(ours: Mapping[str, _Package]) -> Mapping[str, _Package]:
 
 
 def _installed() -> Iterator[tuple[str, _Package]]:
-    """The packages of this Python, by name."""
-    for distribution in distributions():
+    """The packages of this Python, by name. Of two with one name, the one that is imported comes last."""
+    for distribution in reversed([*distributions()]):
         # Without the description, which is long; and each property of ``one`` would read the file again.
         headers = (distribution.read_text("METADATA") or "").partition("\n\n")[0]
         metadata = HeaderParser().parsestr(headers)

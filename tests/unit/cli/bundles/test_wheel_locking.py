@@ -3,6 +3,7 @@
 import hashlib
 import tarfile
 from types import SimpleNamespace
+from zipfile import ZipFile
 
 import pytest
 from wheel_files import OTHER_TAG, OWN_TAG, make_wheel
@@ -83,9 +84,20 @@ def test_pypis_torchvision_stands_in_for_a_build_that_the_index_lacks(tmp_path, 
     monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
     make_wheel(tmp_path, "torchvision", "0.28.0")
     here = SimpleNamespace(read_text=lambda _: "Name: torchvision\nVersion: 0.28.0+cpu")
-    installed = [*wheel_locking.distributions(), here]
+    installed = [here, *wheel_locking.distributions()]
     monkeypatch.setattr(wheel_locking, "distributions", lambda: installed)
     assert locked(["torchvision"]) == ["torchvision-0.28.0"]
+
+
+def test_of_two_installed_versions_sites_get_the_one_that_python_imports(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
+    for version in ("1.0", "2.0"):  # the last one comes first on the path
+        with ZipFile(make_wheel(tmp_path, version=version)) as wheel:
+            wheel.extractall(tmp_path / version)
+        monkeypatch.syspath_prepend(tmp_path / version)
+    assert locked(["brought"]) == ["brought-2.0"]
 
 
 def test_pip_fetches_wheels_and_builds_nothing(tmp_path, monkeypatch):
