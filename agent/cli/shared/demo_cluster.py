@@ -117,14 +117,14 @@ class DemoSite:
             self.process.kill()
             self.process.wait()
 
-    def atoll(self, *arguments: str) -> str:
+    def atoll(self, *arguments: str, limit_s: float = COMMAND_TIMEOUT_S) -> str:
         """Run a verb of the command line for this site; its output.
 
         Raises:
             DemoFailed: the command failed; with what it said.
         """
         verb = module_command("agent", *arguments, "--config", str(self.config))
-        done = run_process(verb, COMMAND_TIMEOUT_S)
+        done = run_process(verb, limit_s)
         if done.failure:
             raise DemoFailed(f"atoll {' '.join(arguments[:2])} at {self.name}: {done.errors.strip() or done.failure}")
         return done.text.strip()

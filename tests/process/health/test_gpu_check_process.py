@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -74,6 +75,25 @@ def test_every_step_runs_and_says_that_the_gpu_is_not_used(profile: str, tmp_pat
     assert not [
         process for process in psutil.process_iter(["cmdline"]) if str(temporary) in str(process.info["cmdline"])
     ]
+
+
+def test_an_interrupted_check_reports_what_it_has_and_leaves_nothing_behind(tmp_path_factory) -> None:
+    folder = tmp_path_factory.mktemp("gpu")
+    with subprocess.Popen(
+        [sys.executable, "-m", "agent", "doctor", "--gpu", "--report", "report.json"],
+        cwd=folder,
+        env=os.environ | {"TMPDIR": str(folder), "PYTHONPATH": str(Path(__file__).parents[3])},
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as doctor:
+        assert any("language model" in line for line in doctor.stderr)
+        doctor.terminate()
+    assert doctor.returncode == 128 + signal.SIGTERM
+    report = json.loads((folder / "report.json").read_text())
+    results = {check["check"]: check["result"] for check in report["checks"]}
+    assert (results["ONNX model: answers"], results["further steps"]) == ("passed", "not_measured")
+    assert report["logs"]["agent"]
+    assert not [*folder.glob("atoll-gpu-*")]
 
 
 if PROVES:

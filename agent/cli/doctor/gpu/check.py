@@ -18,6 +18,7 @@ from dataclasses import asdict, replace
 from functools import partial
 from importlib.metadata import distributions
 from importlib.util import find_spec
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
@@ -41,9 +42,10 @@ from agent.wire.engines import ENGINES
 
 LOG_LINES: Final = 300
 """Of each log in the report; llama-server prints about as many while it loads a model."""
-_PACKAGES: Final = ("onnxruntime", "torch", "nvidia", "cuda", "tensorrt", "openvino", "numpy")
+_PACKAGES: Final = ("onnxruntime", "torch", "nvidia", "cuda", "tensorrt", "openvino", "numpy", "transformers", "triton")
 """How the names of the packages in the report begin. Others may be the operator's own."""
 _MACHINE_CHECKS: Final = ("onnxruntime", "gpu", "sandbox")
+_INTERRUPTED: Final = "not tested: the test was interrupted"
 
 Step = Callable[[TemporarySite, TemporarySite], steps.Results]
 
@@ -61,7 +63,7 @@ def check_gpu(args: argparse.Namespace) -> tuple[list[Finding], Path]:
             file = stack.enter_context(create_private(path))
         except OSError as error:
             raise unwritable(path, error, "name a new file with --report") from error
-        stack.push(lambda failure, *_: path.unlink() if failure else None)
+        stack.callback(lambda: None if file.tell() else path.unlink())
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="atoll-gpu-")))
         folder.chmod(0o711)  # the agent's user must reach its state folder
         gpu, cpu = TemporarySite("gpu", folder), TemporarySite("cpu", folder)
@@ -70,8 +72,12 @@ def check_gpu(args: argparse.Namespace) -> tuple[list[Finding], Path]:
         findings = [
             finding for finding in machine_findings(has_data=False) if finding.check.startswith(_MACHINE_CHECKS)
         ]
-        findings += [*_running_site(args), *_trials(gpu, cpu, own, user)]
-        file.write(json.dumps(_report(findings, gpu), indent=1).encode() + b"\n")
+        try:
+            findings.extend(chain(_running_site(args), _trials(gpu, cpu, own, user)))
+        except (KeyboardInterrupt, SystemExit):  # the logs may say why a step takes so long
+            file.write(_report([*findings, replace(not_measured(_INTERRUPTED), check="further steps")], gpu))
+            raise
+        file.write(_report(findings, gpu))
     return findings, path
 
 
@@ -158,8 +164,23 @@ def _progress(name: str) -> None:
     print(f"atoll: testing the GPU: {name}", file=sys.stderr, flush=True)
 
 
-def _report(findings: list[Finding], gpu: TemporarySite) -> dict[str, Any]:
-    packages = (distribution.metadata for distribution in distributions())
+def describe_machine() -> dict[str, Any]:
+    """Return the versions and the GPUs, with which a report begins."""
+    # If a package is installed twice, the first one on the path is imported.
+    packages = reversed([distribution.metadata for distribution in distributions()])
+    facts, _ = read_machine()
+    return {
+        "atoll": __version__,
+        "python": platform.python_version(),
+        "system": platform.platform(),
+        "packages": {
+            package["Name"]: package["Version"] for package in packages if package["Name"].lower().startswith(_PACKAGES)
+        },
+        "gpu": {name: fact for name, fact in facts.values.items() if name.startswith(("gpu.", "firmware.jetson"))},
+    }
+
+
+def _report(findings: list[Finding], gpu: TemporarySite) -> bytes:
     logs = {"agent": gpu.log.read_text(errors="replace") if gpu.log.exists() else ""}
     profile = ""
     with suppress(AtollError):
@@ -169,16 +190,9 @@ def _report(findings: list[Finding], gpu: TemporarySite) -> dict[str, Any]:
             with suppress(AtollError):  # not every model has a process of its own
                 gpu.read_log(model.name)
     logs |= gpu.model_logs
-    facts, _ = read_machine()
-    return {
-        "atoll": __version__,
-        "python": platform.python_version(),
-        "system": platform.platform(),
-        "packages": {
-            package["Name"]: package["Version"] for package in packages if package["Name"].lower().startswith(_PACKAGES)
-        },
+    report = describe_machine() | {
         "profile": profile,
-        "gpu": {name: fact for name, fact in facts.values.items() if name.startswith(("gpu.", "firmware.jetson"))},
         "checks": [replace(finding, evidence=redacted(finding.evidence)).as_json() for finding in findings],
         "logs": {name: redacted(text).splitlines()[-LOG_LINES:] for name, text in logs.items()},
     }
+    return json.dumps(report, indent=1).encode() + b"\n"

@@ -1,4 +1,4 @@
-"""A temporary site for the check of the GPU. It is a cluster of its own, and listens only on loopback."""
+"""A temporary site for the check of the GPU. It is in no real cluster, and listens only on loopback."""
 
 import json
 import os
@@ -37,14 +37,15 @@ class TemporarySite(DemoSite):
     def __init__(self, name: str, folder: Path) -> None:
         """``folder`` gets its settings, its log and its state folder."""
         super().__init__(DemoSiteProperties(name, "edge", "trial", "DE"), folder, HOST)
-        self._port = 0
+        self.port = 0
+        """Of HTTP."""
         self.model_logs: dict[str, str] = {}
         """What ``read_log`` has last returned for each model."""
 
-    def begin(self, sections: Sections, user: tuple[int, int] | None) -> None:
-        """Found the site and start it; ``user``: who runs it, if not this process's user."""
-        self._port, page, mesh, data = _free_ports(4)
-        ports = {"http_port": self._port, "grpc_port": 0, "metrics_port": 0, "mesh_port": mesh, "data_port": data}
+    def begin(self, sections: Sections, user: tuple[int, int] | None, founder: DemoSite | None = None) -> None:
+        """Found a cluster or join that of ``founder``, and start; ``user``: who runs it, if not this process's user."""
+        self.port, page, mesh, data = _free_ports(4)
+        ports = {"http_port": self.port, "grpc_port": 0, "metrics_port": 0, "mesh_port": mesh, "data_port": data}
         own: Sections = {
             "site": {"state_dir": self.folder},
             "listen": {"mesh_host": HOST, **ports},
@@ -56,11 +57,14 @@ class TemporarySite(DemoSite):
         self.folder.mkdir(0o700)
         if user is not None:
             os.chown(self.folder, *user)  # root's agent becomes the owner of its state folder
-        passphrase = self.config.with_suffix(".passphrase")
-        passphrase.touch(0o600)
-        passphrase.write_text(secrets.token_urlsafe(24))
         place = "--name", self.name, "--region", "trial", "--tier", "edge", "--jurisdiction", "DE"
-        self.atoll("init", *place, "--passphrase-file", str(passphrase))
+        if founder is None:
+            passphrase = self.config.with_suffix(".passphrase")
+            passphrase.touch(0o600)
+            passphrase.write_text(secrets.token_urlsafe(24))
+            self.atoll("init", *place, "--passphrase-file", str(passphrase))
+        else:
+            self.atoll("join", founder.atoll("token", "create", *place))
         self.start()
         until("the temporary site starts", START_S, lambda: self.status().state == "ready" or None)
 
@@ -69,12 +73,16 @@ class TemporarySite(DemoSite):
         return read_status(self.admin)
 
     def serve(self, name: str, file: str, *options: str) -> None:
-        """Publish one of ``MODELS``, and wait until it is ready.
+        """As ``push``, for one of ``MODELS``."""
+        self.push(name, MODELS / file, "--no-check", *options)
+
+    def push(self, name: str, path: Path, *options: str) -> None:
+        """Publish a model, and wait until it is ready.
 
         Raises:
             UsageError: the site refuses it, or has no GPU that it could get.
         """
-        self.atoll("model", "push", str(MODELS / file), "--name", name, "--no-check", "--no-wait", *options)
+        self.atoll("model", "push", str(path), "--name", name, "--no-wait", *options, limit_s=LOAD_S)
 
         def settled() -> LocalModel | None:
             found = self._find_model(name)
@@ -108,7 +116,7 @@ class TemporarySite(DemoSite):
         """
         body = None if request is None else json.dumps(request, separators=(",", ":")).encode()
         try:
-            with closing(HTTPConnection(HOST, self._port, timeout=ANSWER_S)) as connection:
+            with closing(HTTPConnection(HOST, self.port, timeout=ANSWER_S)) as connection:
                 connection.request("POST" if body else "GET", path, body, {"Content-Type": "application/json"})
                 response = connection.getresponse()
                 answer = read_body(response, ANSWER_BYTES_MAX)
