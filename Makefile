@@ -13,7 +13,7 @@ export PYTHONDONTWRITEBYTECODE :=
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help install install-streams venv mnist demo docs diagrams package check fast-tests lint test-setup test quick-tier system-packages
-.PHONY: as-root system-setup ci-system test-times test-system test-released prove fuzz bench gpu format clean
+.PHONY: as-root system-setup ci-system test-times test-system test-released prove fuzz bench gpu gpu-wheels format clean
 
 help: ## this list
 	@sed -n 's/^\([a-z%-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
@@ -134,12 +134,19 @@ bench: system-setup ## every benchmark; results go to benchmarks/results
 bench-%: system-setup ## one benchmark: bench-mesh runs benchmarks/bench_mesh.py
 	$(BIN)/python benchmarks/bench_$*.py
 
-gpu: ## serving and training on this machine's NVIDIA GPU; CONFIG=FILE adds the engines in these settings
-	@test -e /dev/nvidiactl -o -e /dev/nvmap || { echo "there is no NVIDIA GPU here"; exit 1; }
-	@packaging/setup.sh --extras=gpu,train,language,test
-	$(BIN)/atoll doctor --gpu $(if $(CONFIG),--config $(CONFIG))
-	$(BIN)/python -m pytest -q tests/real_gpu.py
-	$(BIN)/python -m pytest -q tests/process/real_gpu_training.py
+# Without a network, the installation takes so little time that it counts towards the check's limit.
+GPU_SETUP = $(if $(WHEELS),--offline="$(WHEELS)",--extras=gpu,train,language,test)
+GPU_PYTHON = $(if $(WHEELS),.cache/offline/bin/python,$(BIN)/python)
+GPU_OPTIONS = $(if $(WHEELS),--began=$(shell date +%s)) $(if $(CONFIG),--config="$(CONFIG)")
+
+gpu: ## checks and figures of this machine's NVIDIA GPU, in one report; WHEELS=FOLDER: offline; GPU="--help" lists options
+	@test -e /dev/nvidiactl -o -e /dev/nvmap -o -n "$(filter --tiny --help,$(GPU))" || \
+		{ echo "there is no NVIDIA GPU here; GPU=--tiny tries the check on the CPU"; exit 1; }
+	@packaging/setup.sh $(GPU_SETUP)
+	@$(GPU_PYTHON) benchmarks/gpu_check.py $(GPU_OPTIONS) $(GPU)
+
+gpu-wheels: ## download into WHEELS=FOLDER what `make gpu` needs on a machine with its own PyTorch and no network
+	@packaging/setup.sh --collect="$(WHEELS)"
 
 clean: ## remove caches and the virtual environment; the data in .cache stays
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist

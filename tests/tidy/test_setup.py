@@ -1,11 +1,15 @@
 """What ``packaging/setup.sh`` asks apt and pip for, on a machine that has nothing. Both only take notes here."""
 
+import os
 import shutil
 import subprocess
 import sys
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
+
+from tests.wheel_files import make_wheel
 
 ROOT = Path(__file__).parents[2]
 TOOLS = ("bash", "cat", "cp", "cut", "dirname", "grep", "mkdir", "mktemp", "rm", "sha256sum", "touch")
@@ -97,3 +101,34 @@ def test_ctrl_c_ends_the_set_up_although_pip_only_fails(checkout):
     with pytest.raises(subprocess.CalledProcessError):
         installs(checkout, "--extras=train")
     assert (checkout / "asked").read_text().count(" install ") == 1
+
+
+def test_the_collected_wheels_fit_the_other_python_and_leave_out_pytorch(checkout):
+    (checkout / "bin/uname").symlink_to(shutil.which("uname"))
+    installs(checkout, "--collect=wheels")
+    with_needs, alone = (line for line in (checkout / "asked").read_text().splitlines() if " download " in line)
+    assert all(word in with_needs for word in ("--python-version 3.12", "onnxruntime-gpu>=", "pytest-asyncio>="))
+    assert "torch" not in with_needs
+    assert alone.endswith("--no-deps accelerate")
+
+
+@pytest.mark.slow
+def test_offline_the_machines_packages_are_used_and_only_the_others_come_from_the_wheels(checkout):
+    extras = 'train = ["torch>=2.9.1"]\nllama = []\ntransformers = []\ntest = []\ndev = []'
+    project = f'[project]\ndependencies = ["iso3166", "absent"]\n[project.optional-dependencies]\n{extras}\n'
+    (checkout / "pyproject.toml").write_text(project)
+    for folder in ("wheels", "agent"):
+        (checkout / folder).mkdir()
+    for name in ("absent", "iso3166", "accelerate"):
+        make_wheel(checkout / "wheels", name, "99.0")
+    command = [checkout / "packaging/setup.sh", "--offline=wheels"]
+    subprocess.run(command, env=os.environ | {"PYTHON": sys.executable}, check=True)
+    code = "import importlib.metadata as found; print(*map(found.version, ('absent', 'iso3166', 'torch')))"
+    versions = subprocess.check_output([checkout / ".cache/offline/bin/python", "-c", code], text=True)
+    assert versions.split() == ["99.0", version("iso3166"), version("torch")]
+
+
+def test_offline_without_wheels_says_how_to_collect_them(checkout, capfd):
+    with pytest.raises(subprocess.CalledProcessError):
+        installs(checkout, "--offline=wheels")
+    assert "make gpu-wheels WHEELS=wheels" in capfd.readouterr().err
