@@ -158,7 +158,7 @@ MACHINES = {
     "cli/models/folder_files.py": {"read_json", "read_tensors"},
     "drivers/model_files/nonfinite_weights.py": {"find_nonfinite_tensor"},
     "drivers/model_files/safetensors_files.py": {"read_header", "weight_files"},
-    "features/language/cli/tokenizer_files.py": {"_templates"},
+    "features/language/cli/tokenizer_files.py": {"read_templates"},
     "features/language/workers/convert/tokenizer_export.py": {"export"},
     "features/pipelines/workers/export/conversion.py": {"load_converted", "round_converted"},
     "features/pipelines/workers/export/reduced_decoding.py": {"compare_reduced"},

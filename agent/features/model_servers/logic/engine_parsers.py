@@ -52,7 +52,8 @@ _DEEPSEEK_CALLS: Final = ("<｜tool▁calls▁begin｜>", "<｜tool▁calls▁en
 _LIQUID_CALLS: Final = ("<|tool_call_start|>", "<|tool_call_end|>")
 _GLM, _KIMI, _CHATML = "[gMASK]<sop>", "<|tool_calls_section_begin|>", "<|im_start|>"
 _ON_BY_DEFAULT: Final = (
-    r"enable_thinking is false|set enable_thinking = (?:enable_thinking ?\| ?default\(|[\w ]+ else )?[Tt]rue"
+    r"enable_thinking is defined and enable_thinking is false"
+    r"|set enable_thinking = (?:enable_thinking ?\| ?default\(|[\w ]+ else )?[Tt]rue"
 )
 
 TOOL_FORMATS: Final = (

@@ -131,5 +131,8 @@ FAMILIES = {
     "calls in a list": Family(f"{HERMES}<tool_calls>".replace(r"\n", ""), "", " ", " "),
     "GLM's tags in another format": Family("<tool_call>{{ name }}<arg_key></tool_call>", "", " ", " "),
     "an unknown switch": Family("<|im_start|>", "{% if enable_thinking %}<think>{% endif %}", " ", " "),
+    "a switch without a default": Family(
+        "<|im_start|>", OFF_IF_ASKED.replace(" and ", " %}{% if ") + "{% endif %}", " ", " "
+    ),
     "thoughts that are always empty": Family("<|im_start|>", "<think></think>", " ", " "),
 }
