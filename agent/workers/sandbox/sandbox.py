@@ -553,14 +553,9 @@ def _filter_calls(
         is_isolated=is_isolated,
     )
     instructions = ctypes.create_string_buffer(program, len(program))
-
-    class Program(ctypes.Structure):
-        _fields_ = (("length", ctypes.c_ushort), ("instructions", ctypes.c_void_p))
-
-    filter_ = Program(len(program) // 8, ctypes.addressof(instructions))
-    outcome = _libc.syscall(
-        SECCOMP[machine], _SECCOMP_SET_MODE_FILTER, _SECCOMP_FILTER_FLAG_TSYNC, ctypes.byref(filter_)
-    )
+    # No ctypes.Structure: the first one imports a module, and this process may no longer see its own Python.
+    filter_ = struct.pack("HP", len(program) // 8, ctypes.addressof(instructions))
+    outcome = _libc.syscall(SECCOMP[machine], _SECCOMP_SET_MODE_FILTER, _SECCOMP_FILTER_FLAG_TSYNC, filter_)
     if outcome != 0:
         reason = os.strerror(ctypes.get_errno()) if outcome < 0 else f"thread {outcome} differs"
         gaps.append(f"seccomp: {reason}")

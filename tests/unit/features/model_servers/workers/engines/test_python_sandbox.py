@@ -19,6 +19,7 @@ from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.system.python_command import code_path, module_command
 from agent.features.model_servers.workers.engines.folder_engine import OFFLINE, SANDBOX
 from agent.features.model_servers.workers.engines.kernel_cache import CACHE_BYTES_MAX
+from tests.packaged_python import SYSTEM_PYTHON
 from tests.stand_in_cuda import compile_c
 from tests.unit.virtual_time import block_until
 from tests.without_landlock import COMMAND as WITHOUT_LANDLOCK
@@ -217,6 +218,12 @@ def test_without_its_namespaces_the_engine_is_not_started(site: Site, system: Se
     assert process.wait() == 78
     assert line.startswith(f"atoll: error: {site.program} is not started: the system refuses the namespaces")
     assert "with-engines.conf" in line
+
+
+@pytest.mark.system  # Debian's Python
+def test_an_engine_starts_with_another_python_than_the_sandboxs(site: Site) -> None:
+    site.program.write_text(f"#!{SYSTEM_PYTHON}\nprint('{{}}')\n")
+    assert result_of(site.start()) == {}
 
 
 def test_a_missing_python_is_named(site: Site) -> None:
