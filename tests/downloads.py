@@ -16,6 +16,7 @@ from tests import cameras, llama_cpp_programs, mosquitto, npm_packages
 from tests.debian_programs import CACHE, ROOT, provide, provide_compiler, unpack
 from tests.packaged_python import packaged_python
 from tests.process.smollm import MINILM, download, smollm
+from tests.real_engines import installation
 
 SLURM = "slurmctld slurmd slurm-client slurm-wlm-basic-plugins munge libmunge2 libhwloc15 libnuma1"
 
@@ -47,6 +48,8 @@ def fetch_for_quick_tier() -> None:
 def fetch_for_system_tier() -> None:
     """Tests of downloads and installations use the network all the same."""
     llama_cpp_programs.program()
+    for engine in installation.REAL_ENGINES:
+        installation.program(engine)
     provide("age", "age")
     provide("age-keygen", "age")
     provide("promtool", "prometheus")
