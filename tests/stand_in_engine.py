@@ -1,17 +1,17 @@
-"""A stand-in for the programs ``vllm`` and ``sglang``, neither of which runs without a GPU. It runs no model.
+"""A stand-in for the programs ``vllm`` and ``sglang``. It runs no model.
 
-It has their command lines, routes, metrics, output and errors, as in the source of vLLM 0.36.0 and SGLang 1.0.1. It
-shows what a site does with such an engine, and says nothing about the engines themselves.
+It is for what the real ones in ``tests/real_engines`` cannot be made to do: use several GPUs, run out of room, get
+stuck, tell what they were given, and restart within a second. Its command lines, routes, output and errors are theirs.
 
 ``install_stand_in(folder, "vllm")`` returns the program for ``[engines.vllm]``. The words of an answer are
 ``adapter=RANK`` (0 for the base), ``gpus=0,1``, ``loaded=COUNT``, ``active=COUNT`` (adapters with requests),
 ``salt=SALT`` and ``cached=0|1``, and then ``word`` up to ``max_tokens``. A child process named ``stand-in-core`` stands
-for the engine's core. These variables change it:
+for the engine's core, which fails when it takes up a prompt with ``POISON``. These variables change it:
 
 - ``STAND_IN_LOAD_S``: how long it loads.
 - ``STAND_IN_TOKEN_S``: how long each word takes.
 - ``STAND_IN_RUNNING``: how many requests fit its cache. The others wait.
-- ``STAND_IN_NO_LORA``: the architecture takes no adapters.
+- ``STAND_IN_FAILURE``: a file of the engine and an error, with which a start with adapters fails.
 """
 
 import argparse
@@ -29,6 +29,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 CORE = "stand-in-core"
+POISON = "poison"
+CONTEXT = 4096
 STUCK_RANK = 7
 """As vLLM, it never ends the unloading of an adapter with this rank."""
 IS_VLLM = Path(sys.argv[0]).name == "vllm"
@@ -50,7 +52,7 @@ FLAGS = {
             " max-running-requests chunked-prefill-size max-device-loras lora-target-modules log-level-http dtype"
             " quantization kv-cache-dtype tool-call-parser reasoning-parser"
         ),
-        "enable-metrics enable-cache-report is-embedding disable-radix-cache enable-lora",
+        "enable-metrics enable-cache-report is-embedding disable-radix-cache enable-lora sleep-on-idle",
     ),
 }
 """Those with a value, and the switches."""
@@ -109,10 +111,10 @@ def load_model(arguments: argparse.Namespace) -> None:
     for shard in range(5):
         os.write(2, f"\rLoading safetensors checkpoint shards: {25 * shard:3}% Completed | {shard}/4\n".encode())
         time.sleep(float(os.environ.get("STAND_IN_LOAD_S", "0")) / 5)
-    if arguments.enable_lora and os.environ.get("STAND_IN_NO_LORA"):
-        if IS_VLLM:
-            fail_start("lora_model_runner_mixin.py", "ValueError: StandInForCausalLM does not support LoRA yet.")
-        fail_start("sglang/srt/lora/utils.py", "NotImplementedError: get_hidden_dim not implemented for c_attn")
+    if arguments.enable_lora and IS_VLLM:
+        log("Direct reload does not support LoRA", "WARNING")
+    if arguments.enable_lora and (failure := os.environ.get("STAND_IN_FAILURE")):
+        fail_start(*failure.split(" ", 1))
 
 
 class Core:
@@ -142,9 +144,15 @@ class Core:
         self.is_dead = True
         if IS_VLLM:
             log("vllm.v1.engine.exceptions.EngineDeadError: EngineCore encountered an issue.", "ERROR")
-            time.sleep(1)
+            time.sleep(5)
             os._exit(0)
         os.kill(os.getpid(), signal.SIGKILL)
+
+    def crash(self) -> None:
+        log("EngineCore encountered a fatal error." if IS_VLLM else "Scheduler hit an exception: Traceback", "ERROR")
+        os.kill(self.pid, signal.SIGKILL)
+        while not self.is_dead:
+            time.sleep(0.01)
 
     @contextmanager
     def schedule(self, adapter: str) -> Iterator[None]:
@@ -205,7 +213,10 @@ class Handler(BaseHTTPRequestHandler):
         elif self.path == "/v1/models":
             names = (core.arguments.served_model_name, *core.adapters)
             owner = "vllm" if IS_VLLM else "sglang"
-            self.reply(200, {"object": "list", "data": [{"id": name, "owned_by": owner} for name in names]})
+            models = [{"id": name, "owned_by": owner, "max_model_len": CONTEXT} for name in names]
+            self.reply(200, {"object": "list", "data": models})
+        elif self.path == "/server_info" and not IS_VLLM:
+            self.reply(200, {"max_req_len": CONTEXT})
         else:
             self.reply(404, {"detail": "Not Found"})
 
@@ -270,6 +281,8 @@ class Handler(BaseHTTPRequestHandler):
             return
         prompt = request.get("messages") or request.get("prompt") or request.get("input")
         log(f"Chat template rejected the request: {prompt}", "WARNING")  # both repeat parts of some requests
+        if POISON in str(prompt):
+            core.crash()
         cache_key = json.dumps([prompt, adapter, request.get("cache_salt")])
         self.adapter = adapter
         words = [

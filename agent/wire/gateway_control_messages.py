@@ -616,6 +616,19 @@ class FailingModel(Struct):
     """A request would probably fail there now, and none is due as its trial."""
 
 
+CRASHING_MAX = 256
+"""Applications and models whose crashes a gateway counts."""
+
+
+class CrashingApplication(Struct):
+    """An application whose requests keep crashing the engine of a model, here or at other sites."""
+
+    tenant: Text
+    key: ModelKey
+    crashes: Counter
+    is_paused: bool
+
+
 class PeerModelLateness(Struct):
     """How late a site has recently answered requests for one model."""
 
@@ -708,6 +721,7 @@ class Traffic(Struct):
     demand: Annotated[tuple[tuple[ModelKey, Counter, bool], ...], AtMost(DOCUMENTS_MAX)] = ()
     """The models that have had requests in the last second: how many are unanswered, and whether some have to wait."""
     failing: Annotated[tuple[FailingModel, ...], AtMost(KNOWN_MAX)] = ()
+    crashing: Annotated[tuple[CrashingApplication, ...], AtMost(CRASHING_MAX)] = ()
 
 
 class ViewInUse(Struct):

@@ -32,7 +32,7 @@ READERS = {
     "drivers/datasets/folder_layouts.py": {"_begins_with_box", "_has_coco_keys"},
     "workers/data/text_encoding_detection.py": {"open_bytes"},
     "features/model_servers/drivers/model_server_client.py": {"ModelServer.api_key"},
-    "features/model_servers/workers/engines/transformers_sampling.py": {"_read_object"},
+    "features/model_servers/workers/engines/folder_engine.py": {"FolderEngine.read_settings"},
 }
 """Functions that read what people write.
 

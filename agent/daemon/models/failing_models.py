@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import replace
 
-from agent.daemon.core.findings import Audience, Finding, Severity
+from agent.daemon.core.findings import Audience, Finding, Severity, for_each
 from agent.foundation.ids import SiteId
 from agent.logic.site.site import Site
 from agent.wire.gateway_control_messages import FailingModel, Traffic, model_key
@@ -26,7 +26,7 @@ def failing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
     """
     if traffic is None or not traffic.failing:
         return
-    names = {model_key(*version): ":".join(version) for version in site.versions.all_versions()}
+    names = _name_versions(site)
     for failing in traffic.failing:
         if (name := names.get(failing.key)) is None:
             continue
@@ -48,6 +48,25 @@ def failing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
             what = f"the model {name} is failing at {other}, which is ejected while another site can serve it"
             key = f"the model {name} is failing at {other}, which is set aside while another site can answer"
             yield replace(_finding("advice", what, failing, f"atoll doctor {other}", readers), alert_key=key)
+
+
+def crashing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
+    """Name the applications whose requests keep crashing an engine."""
+    if traffic is None or not traffic.crashing:
+        return
+    names = _name_versions(site)
+    sentences = (
+        f"the application {crashing.tenant} keeps crashing the engine of {names[crashing.key]}:"
+        f" {crashing.crashes} of its requests have done so, and it {'is' if crashing.is_paused else 'was'} paused"
+        for crashing in traffic.crashing
+        if crashing.key in names
+    )
+    remedy = "have its owner change those requests, or revoke its token; atoll model logs has the engine's failures"
+    yield from for_each("crashing-applications", "problem", sentences, remedy)
+
+
+def _name_versions(site: Site) -> dict[bytes, str]:
+    return {model_key(*version): ":".join(version) for version in site.versions.all_versions()}
 
 
 def _finding(

@@ -22,7 +22,7 @@ from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
 from agent.daemon.models.downloads import Downloads
 from agent.daemon.models.entry_health import EntryHealth
-from agent.daemon.models.failing_models import failing_checks
+from agent.daemon.models.failing_models import crashing_checks, failing_checks
 from agent.daemon.models.file_copies import check_copies, show_copies
 from agent.daemon.models.gateway_settings import gateway_settings
 from agent.daemon.models.holdings import ModelHoldings
@@ -146,6 +146,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
             no_data(lambda: [tokens.check(), health.process_check("gateway", inference.gateway, monotonic_s())]),
             no_data(lambda: health.worker_checks(inference.workers, monotonic_s())),
             no_data(lambda: failing_checks(site, inference.traffic)),
+            no_data(lambda: crashing_checks(site, inference.traffic)),
             no_data(lambda: health.unknown_model_checks(plan, site.catalog)),
             open_to_members(lambda: health.rollout_checks(site)),
             open_to_members(rollouts.check_holds),

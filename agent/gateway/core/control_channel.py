@@ -683,6 +683,7 @@ class ControlChannel:
             own_waits=state.own_waits_us,
             demand=state.take_demand(),
             failing=state.health.failing(now_s),
+            crashing=state.quarantine.list_crashing(now_s),
         )
 
 

@@ -14,7 +14,7 @@ from agent.gateway.core.limit_stage import Permit
 from agent.gateway.core.stopped_work import StoppedAttempt
 from agent.logic.routing.decisions.attempt_log import Attempt
 from agent.logic.routing.site_eligibility import RoutingRequest
-from agent.logic.serving.error_responses import CALL_LIMITED, OK, SERVER_ERROR
+from agent.logic.serving.error_responses import CALL_LIMITED, CLIENT_ERROR, OK, SERVER_ERROR, EngineCrashed, has_code
 from agent.logic.serving.fair_queue import Priority
 from agent.logic.serving.language_interface import SERVER_RETRY_AFTER
 from agent.logic.serving.model_signature import Signature
@@ -139,7 +139,12 @@ class InferenceResponse:
     def is_failure(self) -> bool:
         """Whether a model has answered with an error that it might not have at another site."""
         status = self.work.error_status or self.status
-        return status >= SERVER_ERROR and status != TIMED_OUT
+        return status >= SERVER_ERROR and status != TIMED_OUT and not self.has_crashed_engine
+
+    @property
+    def has_crashed_engine(self) -> bool:
+        """Whether the request would crash the engine of any site."""
+        return self.status == CLIENT_ERROR and has_code(bytes(self.body), EngineCrashed.code)
 
 
 OnPiece = Callable[[InferenceResponse], Awaitable[None]]

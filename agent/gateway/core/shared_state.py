@@ -38,6 +38,7 @@ from agent.logic.routing.router import Router
 from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
 from agent.logic.routing.view import View
 from agent.logic.serving.admission import Admission, QueueTooLong
+from agent.logic.serving.crash_quarantine import CrashQuarantine
 from agent.logic.serving.error_responses import deadline_exceeded, site_starting
 from agent.logic.serving.fair_queue import RESERVED_PART
 from agent.logic.serving.tenants import Tenants
@@ -101,6 +102,7 @@ class SiteState:
         self.health = AttemptHealth(self.router)
         self.demand = load_part(DemandObserver)(self.router.view, monotonic_s())
         self.demand.on_verdict = partial(_wake, self.held_requests)
+        self.quarantine = CrashQuarantine()
         self.peer_failures = PeerFailures()
         self.access: TokenAuthenticator | None = None
         """Checks tokens; None until the control process has sent them, which it does before the first view."""

@@ -115,6 +115,8 @@ class SiteAttempts(AttemptLoop):
 
     async def stream(self) -> InferenceResponse:
         """As ``run``, for a request whose answer comes in pieces."""
+        request, quarantine = self.request, self.state.quarantine
+        quarantine.check(request.tenant, request.model.queue_key, request.body, monotonic_s())
         try:
             last: InferenceResponse = await self.run()
             winner = self.winner
@@ -123,6 +125,8 @@ class SiteAttempts(AttemptLoop):
                 await self._release(winner, last)
         except ReceiverFailed as stop:
             raise stop.__cause__ or stop from None
+        if last.has_crashed_engine:
+            quarantine.note(request.tenant, request.model.queue_key, request.body, monotonic_s())
         return last
 
     async def _release(self, winner: Attempt, last: InferenceResponse) -> None:

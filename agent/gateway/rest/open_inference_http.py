@@ -75,6 +75,7 @@ from agent.logic.serving.error_responses import (
     CLIENT_ERROR,
     INTERNAL_ERROR,
     OK,
+    EngineCrashed,
     OverLimit,
     RequestLost,
     ScopeLacking,
@@ -143,6 +144,8 @@ def _error(status: int, text: str, error: AtollError | None = None) -> web.Respo
     if isinstance(error, OverLimit):
         response.body = error_body(text, error.code)
         response.headers.update(error.headers)
+    elif isinstance(error, EngineCrashed):
+        response.body = error_body(text, error.code)
     elif isinstance(error, Busy):
         response.headers[RETRY_AFTER] = str(max(1, ceil(error.retry_after_s)))
     elif isinstance(error, Unauthenticated | ScopeLacking):

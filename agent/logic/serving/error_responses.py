@@ -39,6 +39,19 @@ class PromptTooLong(UsageError):
     code = "context_length_exceeded"
 
 
+class EngineCrashed(UsageError):
+    """The request is taken to have crashed a language model's engine. Its status keeps clients from repeating it."""
+
+    code = "engine_crashed"
+
+    def __init__(self) -> None:
+        super().__init__(
+            "this request has crashed the model's engine, so it is not run again",
+            why="the engine failed while it had this request, and no other one explains that",
+            mend="change its unusual parameters or its prompt; the operator finds the failure with atoll model logs",
+        )
+
+
 class DeadlineExceeded(AtollError):
     """The request's deadline passed before the answer was ready."""
 
@@ -188,7 +201,12 @@ def error_message(body: bytes) -> str:
 
 def is_memory_shortage(body: bytes) -> bool:
     """Whether ``error_body`` has made this for a ``MemoryShortage``."""
-    return body.endswith(f'"code":"{MemoryShortage.code}"}}'.encode())
+    return has_code(body, MemoryShortage.code)
+
+
+def has_code(body: bytes, code: str) -> bool:
+    """Whether ``error_body`` has made this with that code."""
+    return body.endswith(f'"code":"{code}"}}'.encode())
 
 
 def error_text(text: str) -> str:

@@ -27,8 +27,8 @@ ITEM_BYTES: Final = 64
 """The JSON around a vector in an answer."""
 
 _WITHOUT_EFFECT: Final = frozenset({"model", "task", "user", "request_id", "priority", "keep_alive"})
-_TRUNCATION: Final = ("truncate", "truncation_direction", "truncate_prompt_tokens", "truncation_side")
-_PAIR_TRUNCATION: Final = ("max_tokens_per_query", "max_tokens_per_doc")
+TRUNCATION_KEYS: Final = ("truncate", "truncation_direction", "truncate_prompt_tokens", "truncation_side")
+PAIR_TRUNCATION_KEYS: Final = ("max_tokens_per_query", "max_tokens_per_doc")
 
 Text: TypeAlias = str | tuple[int, ...]
 """A text, or its tokens."""
@@ -83,7 +83,9 @@ def read_embedding_request(content: Any) -> EmbeddingRequest:
     Raises:
         UsageError: the text names the parameter.
     """
-    given = _given(content, {"input", "encoding_format", "dimensions", ONLY_FIRST, *PROMPT_KEYS, *_TRUNCATION}, "input")
+    given = _given(
+        content, {"input", "encoding_format", "dimensions", ONLY_FIRST, *PROMPT_KEYS, *TRUNCATION_KEYS}, "input"
+    )
     encoding = given.get("encoding_format", "float")
     if encoding not in ("float", "base64"):
         raise UsageError("encoding_format is neither float nor base64", why=f"given {encoding!r:.40}")
@@ -95,17 +97,26 @@ def read_embedding_request(content: Any) -> EmbeddingRequest:
         tuple(read_text(text, f"input[{index}]") for index, text in enumerate(texts)),
         encoding == "base64",
         _count(given, "dimensions"),
-        _truncation(given),
-        _prompt_name(given),
+        read_truncation(given),
+        read_prompt_name(given),
         _count(given, ONLY_FIRST),
     )
 
 
-def _prompt_name(given: Mapping[str, Any]) -> str | None:
+def read_prompt_name(given: Mapping[str, Any]) -> str | None:
+    """Return which of the model's prefixes a request asks for; None if it leaves that to the model."""
     names = [given[key] for key in PROMPT_KEYS if key in given]
     if len(names) > 1 or not all(isinstance(name, str) for name in names):
         raise UsageError("the request does not name one prefix", mend='send only "input_type": "query" or "document"')
     return names[0] if names else None
+
+
+def choose_prompt(prompts: Mapping[str, str], name: str) -> str:
+    """Return the prefix that a request has named; empty if the model needs none for that side of a search."""
+    synonyms = next((names for names in PROMPT_SYNONYMS if name in names), ())
+    if not synonyms and name not in prompts:
+        raise UsageError(f"the model has no prefix {name!r:.80}", why=f"it has {', '.join(prompts)}")
+    return next(filter(None, map(prompts.get, (name, *synonyms))), "")
 
 
 def read_rerank_request(content: Any) -> RerankRequest:
@@ -114,7 +125,7 @@ def read_rerank_request(content: Any) -> RerankRequest:
     Raises:
         UsageError: the text names the parameter.
     """
-    known = {"query", "documents", "top_n", "return_documents", *_TRUNCATION, *_PAIR_TRUNCATION}
+    known = {"query", "documents", "top_n", "return_documents", *TRUNCATION_KEYS, *PAIR_TRUNCATION_KEYS}
     given = _given(content, known, "query", "documents")
     if not isinstance(given["query"], str):
         raise UsageError("query is not a text")
@@ -128,11 +139,11 @@ def read_rerank_request(content: Any) -> RerankRequest:
         tuple(_document(document, f"documents[{index}]") for index, document in enumerate(given["documents"])),
         TEXTS_MAX if top_n is None else top_n,
         has_documents,
-        _truncation(given),
+        read_truncation(given),
     )
 
 
-def _truncation(given: Mapping[str, Any]) -> Truncation | None:
+def read_truncation(given: Mapping[str, Any]) -> Truncation | None:
     """Return the truncation that the request asks for, in the terms of Cohere, vLLM or Text Embeddings Inference."""
     wanted = given.get("truncate", False)
     word = wanted.upper() if isinstance(wanted, str) else ""
@@ -147,7 +158,7 @@ def _truncation(given: Mapping[str, Any]) -> Truncation | None:
     # In vLLM, -1 means as many as the model takes, and 0 for a query or a document means no limit.
     is_all = given.get("truncate_prompt_tokens") == -1
     tokens_max = TOKEN_MAX if is_all else _count(given, "truncate_prompt_tokens")
-    each = [None if given.get(name) == 0 else _count(given, name) for name in _PAIR_TRUNCATION]
+    each = [None if given.get(name) == 0 else _count(given, name) for name in PAIR_TRUNCATION_KEYS]
     if not (wanted is True or word in ("START", "END") or tokens_max or any(each)):
         return None
     return Truncation(tokens_max or TOKEN_MAX, is_left, tuple(limit or TOKEN_MAX for limit in each))

@@ -77,6 +77,13 @@ def read_tools(given: Mapping[str, Any]) -> Tools:
     return Tools(tuple(tools), tuple(chosen), choice != "auto", calls_max)
 
 
+def drop_forbidden_tools(request: dict[str, Any]) -> None:
+    """Remove the tools if ``tool_choice`` forbids them: a model that sees them may write a call as text."""
+    if request.get("tool_choice") == "none":
+        for name in ("tools", "tool_choice", "parallel_tool_calls"):
+            request.pop(name, None)
+
+
 def _function(tool: Any, where: str) -> Function:
     match tool:
         case {"type": "function", "function": {"name": str() as name} as function}:

@@ -47,6 +47,7 @@ STATUS_OF_MESSAGE: Final = {
     "EngineCore encountered an issue": SERVER_ERROR,
     "Background loop": SERVER_ERROR,
     "The request queue is full": UNAVAILABLE,
+    "Grammar accept_token failed": CLIENT_ERROR,  # no text fits the request's grammar
     # llama-server
     "Failed to parse messages": CLIENT_ERROR,
     "Failed to parse tools": CLIENT_ERROR,
@@ -61,8 +62,11 @@ STATUS_OF_MESSAGE: Final = {
 TOO_LONG: Final = re.compile(
     "maximum context length|longer than the maximum model length|longer than the model's context length"
     "|exceeds the maximum allowed length|exceeds the (?:available )?context (?:size|length)|is too large to process"
+    "|but the model takes at most|cannot be greater than max_model_len"
     r"|`inputs` (?:tokens \+ `max_new_tokens` must be|must have less than \d+ tokens)"
 )
+_COUNTED: Final = re.compile(r"The prompt has (\d{1,10}) tokens")
+"""``transformers serve`` has no route that counts them."""
 OVERLOADS: Final = (TOO_MANY_REQUESTS, UNAVAILABLE)
 FIELDS_MAX: Final = 8
 """Further numbers of an error that the client gets. llama-server has two."""
@@ -109,6 +113,8 @@ def read_error(content: dict[str, Any], text: str, status: int = 0) -> ServerErr
     if code == PromptTooLong.code or (is_too_long and not code and meant not in OVERLOADS):
         meant = CLIENT_ERROR
         code = PromptTooLong.code  # applications look for OpenAI's word
+        if counted := _COUNTED.match(message):
+            fields["n_prompt_tokens"] = int(counted[1])
     if code == PromptTooLong.code or (status and meant != status):
         fields.pop("type", None)
     is_overload = meant == TOO_MANY_REQUESTS or (meant == UNAVAILABLE and (worded or named) in OVERLOADS)

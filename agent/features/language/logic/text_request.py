@@ -234,7 +234,7 @@ def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -
         _flag(given, "stream", default=True),
         read_tools(given),
         int(read_number(given, "n", 1, CHOICES_MAX, is_integer=True) or 1),
-        _template_options(given),
+        read_template_options(given),
         given,
         _flag(given, "continue_final_message", default=True) and _is_begun(messages),
         echoes,
@@ -318,7 +318,7 @@ def read_biases(value: Any) -> tuple[tuple[int, float], ...]:
     return tuple((int(name), read_number(value, name, -100, 100) or 0.0) for name in value)
 
 
-def _template_options(given: Mapping[str, Any]) -> Mapping[str, Any]:
+def read_template_options(given: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return what the chat template gets beside messages and functions, such as whether the model thinks first."""
     options, effort = given.get("chat_template_kwargs", {}), given.get("reasoning_effort")
     if not isinstance(options, dict):

@@ -3,7 +3,7 @@
 Both trust their clients: they have fields that choose an adapter, name a file, bring a template or code, or reach into
 the scheduler, and each release adds some. So only the fields that are listed here pass.
 
-Source: the request models of vLLM 0.36.0 (``entrypoints/**/protocol.py``) and SGLang 1.0.1 (``openai/protocol.py``).
+Source: the request models of vLLM 0.36.0 (``entrypoints/**/protocol.py``) and SGLang 1.0.2 (``openai/protocol.py``).
 """
 
 from collections.abc import Mapping
@@ -21,33 +21,39 @@ def _names(text: str) -> frozenset[str]:
 
 _FOR_THE_WORKER: Final = frozenset({"model", "task", "cache_salt", TAKES_BINARY})
 """The worker replaces or removes these."""
+CHAT: Final = "chat"
+"""The route of requests for ``GENERATE`` that have messages. Each route would ignore some fields of the other."""
 _GENERATION: Final = _names(
-    "messages prompt stream stream_options max_tokens max_completion_tokens min_tokens n echo"
-    " temperature top_p top_k min_p seed frequency_penalty presence_penalty repetition_penalty logit_bias"
-    " logprobs top_logprobs stop stop_token_ids ignore_eos skip_special_tokens return_token_ids"
-    " response_format tools tool_choice parallel_tool_calls"
+    "stream stream_options max_tokens min_tokens n temperature top_p top_k min_p seed"
+    " frequency_penalty presence_penalty repetition_penalty logit_bias logprobs response_format"
+    " stop stop_token_ids ignore_eos skip_special_tokens return_token_ids"
+)
+_COMPLETION: Final = _GENERATION | _names("prompt echo")
+_CHAT: Final = _GENERATION | _names(
+    "messages max_completion_tokens top_logprobs tools tool_choice parallel_tool_calls"
     " reasoning_effort chat_template_kwargs continue_final_message"
 )
 _TRUNCATION: Final = _names("truncate_prompt_tokens truncation_side")
+_OF_VLLM: Final = _TRUNCATION | _names(
+    "structured_outputs allowed_token_ids bad_words include_stop_str_in_output prompt_logprobs thinking_token_budget"
+    " add_special_tokens spaces_between_special_tokens return_tokens_as_token_ids"
+)
+_OF_SGLANG: Final = _names("regex ebnf stop_regex no_stop_trim")
 FIELDS: Final[Mapping[str, Mapping[str, frozenset[str]]]] = {
     VLLM.name: {
-        GENERATE: _GENERATION
-        | _TRUNCATION
-        | _names(
-            "structured_outputs allowed_token_ids bad_words include_stop_str_in_output prompt_logprobs suffix"
-            " include_reasoning thinking_token_budget add_generation_prompt add_special_tokens documents"
-            " spaces_between_special_tokens return_tokens_as_token_ids"
-        ),
+        GENERATE: _COMPLETION | _OF_VLLM | _names("suffix"),
+        CHAT: _CHAT | _OF_VLLM | _names("echo include_reasoning add_generation_prompt documents"),
         EMBED: _TRUNCATION | _names("input encoding_format dimensions embed_dtype endianness add_special_tokens"),
         RERANK: _TRUNCATION
         | _names("query documents top_n return_documents instruction max_tokens_per_query max_tokens_per_doc"),
     },
     SGLANG.name: {
-        GENERATE: _GENERATION | _names("regex ebnf stop_regex no_stop_trim separate_reasoning stream_reasoning"),
+        GENERATE: _COMPLETION | _OF_SGLANG,
+        CHAT: _CHAT | _OF_SGLANG | _names("separate_reasoning stream_reasoning"),
         EMBED: _names("input encoding_format dimensions"),
     },
 }
-"""By engine and task. SGLang also reranks, but answers in a form that no client of ``/v1/rerank`` reads."""
+"""By engine, and by task or ``CHAT``. SGLang also reranks, but in a form that no client of ``/v1/rerank`` reads."""
 DROPPED: Final = _names(
     "user metadata store service_tier safety_identifier prediction request_id priority"
     " prompt_cache_key prompt_cache_retention prompt_cache_options cache_control cache_prompt keep_alive"
@@ -61,6 +67,7 @@ _NEUTRAL: Final[Mapping[str, Any]] = {
     "verbosity": "medium",
     "suffix": "",
     "functions": [],
+    "echo": False,
 }
 """Values that clients send although they want nothing."""
 _MEDIA: Final = ("image_url", "audio_url", "video_url")
@@ -74,14 +81,14 @@ def limit_request(request: dict[str, Any], engine: str, task: str) -> None:
     Raises:
         UsageError: it has something that the engine must not get, or would ignore.
     """
-    allowed = FIELDS[engine][task]
+    allowed = FIELDS[engine][CHAT if task == GENERATE and "messages" in request else task]
     for name, value in list(request.items()):
         if value is None or name in DROPPED or (name in _NEUTRAL and value == _NEUTRAL[name]):
             del request[name]
         elif name not in allowed and name not in _FOR_THE_WORKER:
             raise UsageError(
                 f"{name!r:.80} is not supported for this model",
-                why=f"a site passes only known fields on to {ENGINES[engine].label}",
+                why=f"on this route, a site passes only other fields on to {ENGINES[engine].label}",
                 mend="leave it out",
             )
     variables = request.get("chat_template_kwargs", {})

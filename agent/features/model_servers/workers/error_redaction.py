@@ -1,6 +1,6 @@
-"""Removes from an error what applications must not learn: where a model server is, and which other models it has.
+"""Removes from an error what applications must not learn: a model server's address, files and other models.
 
-Operators find both in the model's log and in its status.
+Operators find them in the model's log and in its status.
 """
 
 import re
@@ -18,6 +18,10 @@ _ADDRESS: Final = re.compile(
     rf"(?<![\w.])(\d{{1,3}}(?:\.\d{{1,3}}){{3}}){_PORT}|\[([0-9a-fA-F:.]+)\]{_PORT}|(?<![\w:])([0-9a-fA-F]*:[0-9a-fA-F:]+)(?!\w)"
 )
 _URL: Final = re.compile(r"\b(?:https?|grpc|tcp|unix)://[^\s\"'\\<>]*[^\s\"'\\<>.,;:)]")
+_FRAME: Final = re.compile(r"""(?:\s|\\n)*File \\?"[^"]*", line \d+(?:, in [\w<>]+)?""")
+"""Of a traceback, also inside JSON. FastAPI adds one to each validation error."""
+_PATH: Final = re.compile(r"(?<![\w:/.])/(?!v\d/)(?:[\w.@+-]+/){2,}[\w.@+-]*\w")
+"""Of a file. The routes of the APIs are kept."""
 
 
 def redact(text: str, server: ModelServer, other_models: Iterable[str], own_model: str, request: bytes) -> str:
@@ -38,7 +42,7 @@ def redact(text: str, server: ModelServer, other_models: Iterable[str], own_mode
         return hide(found)
 
     text = text.replace(f" at {server.label}", "")
-    text = _ADDRESS.sub(hide_address, _URL.sub(hide, text))
+    text = _PATH.sub(hide, _FRAME.sub("", _ADDRESS.sub(hide_address, _URL.sub(hide, text))))
     host = re.escape(urlsplit(server.url).hostname or HIDDEN)
     # A name without a dot, such as "vllm", may also be an ordinary word.
     text = re.sub(rf"{host}{_PORT}" if "." in host else rf"\b{host}:\d+|(?<='){host}(?=')", hide, text)

@@ -12,10 +12,10 @@ from agent.features.language.logic.token_estimates import estimate_prompt
 from agent.features.model_servers.drivers.model_server_client import OK, ModelServer, ServerConnection, Software
 from agent.features.model_servers.logic.server_liveness import ServerLiveness
 from agent.features.model_servers.workers.answer_assembly import AnswerAssembly
+from agent.features.model_servers.workers.answer_corrections import AnswerCorrections
 from agent.features.model_servers.workers.probe_requests import ProbeRequest, ServerRequest
 from agent.features.model_servers.workers.served_model import ServedModel
 from agent.features.model_servers.workers.server_pool import Turn
-from agent.features.model_servers.workers.stop_removal import StopRemoval
 from agent.foundation.errors import AtollError, Unreachable
 from agent.logic.serving.error_responses import status_of
 from agent.logic.serving.request import InferRequest
@@ -41,7 +41,7 @@ class Attempt:
     takes_binary: bool
     model: ServedModel
     software: Software = Software.OTHER
-    stop_removal: StopRemoval | None = None
+    corrections: AnswerCorrections | None = None
     sent: ServerRequest | None = None
     status: int = 0
     """Of the server's latest answer."""
@@ -51,7 +51,8 @@ class Attempt:
     """The server lacks the model or the path, or has ``OWN_TROUBLE``; the request is not to blame."""
     is_cut_off: bool = False
     start: int = 0
-    """As in ``Admission``; 0 for an upstream."""
+    is_trial: bool = False
+    """These two as in ``Admission``."""
     is_final: bool = False
     """Whether the answer has begun, so that no other server may be tried."""
     failure: str = "its answers break off or report an error"
@@ -154,6 +155,11 @@ class Exchange:
         if self._estimated_prompt is None:
             self._estimated_prompt = estimate_prompt(self.content)
         return self._estimated_prompt
+
+
+def engine_failed(attempt: Attempt) -> Unreachable:
+    """Return the error for a request whose engine has ended."""
+    return Unreachable(f"{attempt.software.value} has failed", mend="the site starts it again; ask again")
 
 
 def ending_of_answer(ran: RunStats) -> Ending:

@@ -3,7 +3,6 @@
 import base64
 import math
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from email.utils import parsedate_to_datetime
@@ -26,9 +25,11 @@ from agent.features.model_servers.workers.exchanges import (
     NotTaken,
     ReportedError,
     ending_of_answer,
+    engine_failed,
     measure_exchange,
 )
 from agent.features.model_servers.workers.incomplete_answers import VectorLengths, expects_text, is_binary, is_hollow
+from agent.features.model_servers.workers.served_model import ManagedServer
 from agent.features.model_servers.workers.server_pool import ServerPool
 from agent.features.model_servers.workers.stop_sequences import StopSequences
 from agent.features.model_servers.workers.stream_loop import StreamLoop, is_held_back
@@ -37,9 +38,8 @@ from agent.logic.serving.error_responses import SERVER_ERROR, PromptTooLong, err
 from agent.logic.serving.language_interface import BINARY, BINARY_HEADERS, SERVER_FIELDS, SERVER_RETRY_AFTER
 from agent.logic.serving.language_tasks import EMBED, RERANK
 from agent.logic.serving.request_endings import BAD_GATEWAY, Ending, ending_of
-from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN
 from agent.workers.runtime.exceptions import RunFailed, Terminated
-from agent.workers.runtime.request_state import Work
 
 PATHS: Final = {EMBED: "/embeddings", RERANK: "/rerank"}
 """By task; without one, text is generated."""
@@ -63,23 +63,14 @@ DONE: Final = b"data: [DONE]\n\n"
 class ServerAnswers:
     """Passes on the answers of one model's servers."""
 
-    def __init__(
-        self,
-        pool: ServerPool,
-        model: str,
-        loop: StreamLoop,
-        *,
-        is_upstream: bool,
-        on_last: Callable[[Work, RunStats], None],
-    ) -> None:
-        """``on_last`` is called just before the last piece of an answer is sent."""
+    def __init__(self, pool: ServerPool, model: str, loop: StreamLoop, engine: ManagedServer | None) -> None:
+        """``engine``: set if this site runs the server."""
         self._pool = pool
         self._model = model
         self._loop = loop
-        self._is_upstream = is_upstream
-        self._on_last = on_last
+        self._engine = engine
         self._vector_lengths = VectorLengths()
-        self._marks_ends = not is_upstream
+        self._marks_ends = engine is not None
         """Whether some stream has shown that the server says when it is over."""
 
     def pass_whole(self, exchange: Exchange, response: ResponseReader) -> None:
@@ -139,7 +130,7 @@ class ServerAnswers:
         ran = NOT_RUN if status in NOT_TAKEN else work.stats()
         if status in (401, 403):  # the client's own token is not the reason
             text = f"the model server refuses this site: {text}"
-        elif error.code == PromptTooLong.code and not self._is_upstream:
+        elif error.code == PromptTooLong.code and self._engine is not None:
             text = f"the prompt is too long: {text}"  # LangChain and LiteLLM know the error by these words
         elif status < BAD_REQUEST:
             text = f"the model server answers with status {status}"
@@ -256,6 +247,8 @@ class ServerAnswers:
             raise ReportedError(reading.error)
         if reading.error is not None and exchange.assembly is not None:
             raise ReportedError(reading.error)
+        if self._engine is not None and self._engine.has_lost(exchange.attempt.start):
+            raise engine_failed(exchange.attempt)
         for event in reading.error_events:
             events = events.replace(event, self.redact(exchange.attempt, event.decode("utf-8", "replace")).encode())
         return events
@@ -320,8 +313,8 @@ class ServerAnswers:
         if is_last and reading.is_blank and expects_text(exchange.content):
             reading.error_status = BAD_GATEWAY
             exchange.attempt.failure = "its answers are empty"
-        if (removal := exchange.attempt.stop_removal) is not None and text is not KEEPALIVE:
-            text = removal.rewrite(text)
+        if (corrections := exchange.attempt.corrections) is not None and text is not KEEPALIVE:
+            text = corrections.rewrite(text)
         written: dict[str, Any] = {"written": exchange.attempt.model.show_name(text).decode("utf-8", "replace")}
         if exchange.is_native:
             written[NATIVE] = True
@@ -344,7 +337,8 @@ class ServerAnswers:
             attempt.ending = ending_of_answer(ran)
             if not reading.error_status:
                 exchange.activity.note_progress(work.ended_at)
-            self._on_last(work, ran)  # before the conversation's next question can come
+            if self._engine is not None:
+                self._engine.note_answered(work, ran)  # before the conversation's next question can come
         attempt.model.writer.send(work, attempt.request, content, ran, is_last=is_last)
 
 

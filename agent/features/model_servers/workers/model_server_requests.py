@@ -27,6 +27,7 @@ from agent.features.language.workers.request_json import handle_requests
 from agent.features.model_servers.drivers.http_response_reader import ResponseReader
 from agent.features.model_servers.drivers.model_server_client import OK, LacksModel, ModelServer, Software
 from agent.features.model_servers.workers.answer_assembly import AS_STREAM, AnswerAssembly, is_plain_chat
+from agent.features.model_servers.workers.answer_corrections import choose_corrections
 from agent.features.model_servers.workers.answer_writing import AnswerWriter
 from agent.features.model_servers.workers.cache_salt import CACHE_SALT, TEST_REQUESTS, SaltSupport, add_salt
 from agent.features.model_servers.workers.exchanges import (
@@ -36,24 +37,30 @@ from agent.features.model_servers.workers.exchanges import (
     NotTaken,
     ReportedError,
     ending_of_error,
+    engine_failed,
     measure_exchange,
     stats_of_failure,
 )
 from agent.features.model_servers.workers.idle_connections import IdleConnections
 from agent.features.model_servers.workers.llama_server_errors import find_mistake
 from agent.features.model_servers.workers.model_server_answers import NOT_TAKEN, PATHS, ServerAnswers, status_for_client
-from agent.features.model_servers.workers.probe_requests import ERROR_BYTES_MAX, NO_ROUTE, ServerRequest, start_trials
+from agent.features.model_servers.workers.probe_requests import (
+    ANSWER_BYTES_MAX,
+    ERROR_BYTES_MAX,
+    NO_ROUTE,
+    ServerRequest,
+    start_trials,
+)
 from agent.features.model_servers.workers.progress import is_at_work, start_probe
 from agent.features.model_servers.workers.request_watch import FEW_SLOTS, SERVERS_KNOWN_MAX, RequestWatch
-from agent.features.model_servers.workers.served_model import AdapterUnanswered, Admission, ManagedServer, ServedModel
+from agent.features.model_servers.workers.served_model import Admission, ManagedServer, ServedModel
 from agent.features.model_servers.workers.server_pool import ServerPool, Turn
 from agent.features.model_servers.workers.server_tokenizer import check_token_ids
-from agent.features.model_servers.workers.stop_removal import StopRemoval
 from agent.features.model_servers.workers.stop_sequences import StopSequences
 from agent.features.model_servers.workers.stream_loop import StreamLoop
 from agent.features.model_servers.workers.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
-from agent.logic.serving.error_responses import SERVER_ERROR, UNAVAILABLE
+from agent.logic.serving.error_responses import SERVER_ERROR, UNAVAILABLE, EngineCrashed, PromptTooLong
 from agent.logic.serving.fair_queue import NO_SALT
 from agent.logic.serving.language_interface import TAKES_BINARY
 from agent.logic.serving.language_tasks import EMBED
@@ -87,6 +94,13 @@ class _SaltRefused(Exception):
     """The server has answered with an error that the cache salt may have caused."""
 
 
+class _AnswerShortened(Exception):
+    """The request's limit has exceeded the engine's context. It is a ceiling, so the request is sent again."""
+
+    def __init__(self, content: dict[str, Any]) -> None:
+        self.content = content
+
+
 class ServerRequests:
     """Answers requests with one model of the server."""
 
@@ -114,8 +128,7 @@ class ServerRequests:
         self._answered_paths: set[str] = set()
         self._connections = IdleConnections()
         self.loop = StreamLoop(lambda works: handle_requests(works, signature, self._answer))
-        on_last = (lambda _work, _ran: None) if engine is None else engine.note_answered
-        self._answers = ServerAnswers(pool, model, self.loop, is_upstream=self._is_upstream, on_last=on_last)
+        self._answers = ServerAnswers(pool, model, self.loop, engine)
         self.watch = RequestWatch(pool, model, self._answers, self._connections)
 
     def start(self) -> None:
@@ -136,7 +149,7 @@ class ServerRequests:
             is_dropped = isinstance(error, Unreachable | OSError | HTTPException) and not isinstance(error, NotTaken)
             if is_dropped and not work.is_over:
                 attempt.is_cut_off = True
-                self._tell_engine(exchange)
+                self._report_hang(exchange)
             if exchange.silent_s:
                 raise _timed_out(exchange) from None
             raise
@@ -164,40 +177,38 @@ class ServerRequests:
             ran = stats_of_failure(attempts)
             if isinstance(error, Terminated):
                 work.fail(error, self._estimate_given_up(attempts[-1], ran))
+            elif isinstance(error, EngineCrashed):  # a version that every request crashes must not pass its rollout
+                work.fail(error, replace(ran, error_status=SERVER_ERROR))
             else:
                 work.fail(self._redact(attempts[-1], error), ran)
 
     def _try_engine(
         self, engine: ManagedServer, work: Work, request: InferRequest, content: dict[str, Any], attempts: list[Attempt]
     ) -> None:
-        """Ask the engine; if it ends before the answer has begun, ask once more when it is back.
+        """Ask the engine; if it ends before the answer has begun, ask again unless this request is the cause."""
+        with engine.follow(work, content) as followed:
+            while not work.is_answered:
+                spelt, losses = deepcopy(content), followed.losses
+                try:
+                    with engine.admit(work, request, spelt, followed) as admission:
+                        if admission.is_trial:
+                            _cut_to_first_token(spelt)
+                        try:
+                            self._try_servers(work, request, spelt, attempts, admission)
+                        finally:
+                            followed.has_begun = bool(attempts) and attempts[-1].is_final
+                except Unreachable:
+                    if followed.losses == losses:
+                        raise
+                    engine.await_verdict(work, request, followed)
+                    if followed.has_begun or followed.losses == FAILURES_MAX:
+                        raise
+            followed.is_answered = attempts[-1].ending is Ending.ANSWERED
 
-        Only once, because the request may be what ends it.
-        """
-        lost_at = 0
-        while True:
-            spelt = deepcopy(content) if not lost_at else content
-            start = 0
-            try:
-                with engine.admit(work, request, spelt, lost_at) as admission:
-                    start = admission.start
-                    self._try_servers(work, request, spelt, attempts, admission)
-            except Unreachable as error:
-                start = error.start if isinstance(error, AdapterUnanswered) else start
-                has_begun = bool(attempts) and attempts[-1].is_final
-                if lost_at or has_begun or not start or not engine.has_lost(start):
-                    raise
-                lost_at = start
-            else:
-                return
-
-    def _tell_engine(self, exchange: Exchange) -> None:
-        """Report a request that was cut off, or has timed out."""
-        if self._engine is None:
-            return
-        if not exchange.silent_s:
-            self._engine.note_cut_off()
-        elif exchange.activity.progress_at < time.monotonic() - self.watch.timeouts.between_tokens_s:
+    def _report_hang(self, exchange: Exchange) -> None:
+        """Tell the engine of a request that has timed out while no other has got a token either."""
+        is_silent = exchange.activity.progress_at < time.monotonic() - self.watch.timeouts.between_tokens_s
+        if self._engine is not None and exchange.silent_s and is_silent:
             self._engine.note_hang(exchange.attempt.start)
 
     def _redact(self, attempt: Attempt, error: AtollError) -> AtollError:
@@ -262,6 +273,7 @@ class ServerRequests:
                 takes_binary=takes_binary,
                 model=admission.model,
                 start=admission.start,
+                is_trial=admission.is_trial,
             )
             attempts.append(attempt)
             try:
@@ -272,7 +284,7 @@ class ServerRequests:
                     attempt.is_grave = True
                 if isinstance(error, AnswerTooLarge):
                     attempt.ending = Ending.INVALID
-                if attempt.is_final or isinstance(error, AnswerTooLarge):
+                if attempt.is_final or isinstance(error, AnswerTooLarge) or not self._is_upstream:
                     raise
                 failures += attempt.is_cut_off or attempt.has_error
                 last = error
@@ -306,7 +318,8 @@ class ServerRequests:
         path = PATHS.get(str(task), CHAT if "messages" in content else "/completions")
         if path != CHAT and self._ignores_salt(attempt, path, content):  # there is no other route for such a request
             self._log(f"applications share the prompt cache of {attempt.server.label} at {path}: {IGNORES_SALT}")
-        stop = _follow_stop(attempt, content, must_name=task == NAME_STOP and is_llama_cpp)
+        stop = StopSequences(content, read_stop(content.get("stop"))) if task == NAME_STOP and is_llama_cpp else None
+        attempt.corrections = None if self._is_upstream else choose_corrections(attempt.software, content)
         ask = partial(self._ask, attempt, path, content, is_count=task == COUNT, stop=stop)
         if path not in PATHS.values() and lacks_usage(content):
             ask = partial(self._ask_with_usage, attempt, path, content)
@@ -369,7 +382,10 @@ class ServerRequests:
         """As ``_send``, with the tenant's cache salt if the server takes that."""
         salt = attempt.work.ring.turn.cache_salt
         if not self._is_upstream and attempt.software in READ_SALTS:
-            return self._send(attempt, path, add_salt(content, salt + attempt.model.salt), **options)
+            try:
+                return self._send(attempt, path, add_salt(content, salt + attempt.model.salt), **options)
+            except _AnswerShortened as shortened:
+                return self._send(attempt, path, shortened.content, **options)
         if content.get(CACHE_SALT) is not None:  # a client that asks for separation is not answered without it
             return self._send(attempt, path, add_salt(content, salt), **options)
         support = self._salt_support(attempt.server, path)
@@ -409,12 +425,18 @@ class ServerRequests:
         attempt.sent = sent = ServerRequest(path, body)
         is_stream = stop.is_stream if stop is not None else content.get("stream") is True
         assembly = AnswerAssembly() if stop is not None and not is_stream else None
-        if attempt.software in FEW_SLOTS and path == CHAT and not is_count and is_plain_chat(content):
+        is_plain = attempt.software in FEW_SLOTS and not is_count and is_plain_chat(content)
+        # transformers serve refuses a whole answer that its limit has cut within a call.
+        may_be_cut = attempt.software is Software.TRANSFORMERS and bool(content.get("tools")) and not is_stream
+        if path == CHAT and (is_plain or may_be_cut):
             assembly = AnswerAssembly()
             body = orjson.dumps(content | AS_STREAM)
 
         def receive(exchange: Exchange, response: ResponseReader) -> bool:
             attempt.status = response.status
+            if attempt.is_trial:
+                self._end_trial(attempt, response)
+                return True
             text = _check_salt(response, salt_support)
             if response.status in unless:
                 return False
@@ -455,6 +477,14 @@ class ServerRequests:
         self.watch.wake()  # it closes the idle connection
         return is_answered
 
+    def _end_trial(self, attempt: Attempt, response: ResponseReader) -> None:
+        """Drop the answer. An error may be in a stream, so only the engine's health shows that it has survived."""
+        assert self._engine is not None
+        response.read(ANSWER_BYTES_MAX)
+        if self._engine.has_lost(attempt.start):
+            raise engine_failed(attempt)
+        attempt.ending = Ending.INVALID
+
     def _pass_on(self, exchange: Exchange, response: ResponseReader, stop: StopSequences | None) -> None:
         """Pass on a response with status 200."""
         self._answered_paths.add(exchange.path)
@@ -474,12 +504,15 @@ class ServerRequests:
     def _refuse(self, exchange: Exchange, error: ServerError, retry_after: str, *, is_count: bool) -> None:
         """Answer with a server's error, or raise ``NotTaken`` if another server is to be asked."""
         attempt, status = exchange.attempt, error.status
-        if is_count and (tokens := read_count(error.fields, "n_prompt_tokens")):  # llama.cpp: the prompt is too long
-            with exchange.writing:
-                self._answers.write(exchange, orjson.dumps({"usage": {"prompt_tokens": tokens}}))
-            return
+        if error.code == PromptTooLong.code:
+            if is_count and (tokens := self._count_long_prompt(exchange, error)):
+                with exchange.writing:
+                    self._answers.write(exchange, orjson.dumps({"usage": {"prompt_tokens": tokens}}))
+                return
+            if self._engine is not None and self._engine.shorten_answer(exchange.content):
+                raise _AnswerShortened(exchange.content)
         if status >= SERVER_ERROR and self._engine is not None and self._engine.has_lost(attempt.start):
-            raise Unreachable(f"{attempt.software.value} has failed", mend="the site starts it again; ask again")
+            raise engine_failed(attempt)
         is_overload = error.is_overload or (status == UNAVAILABLE and bool(retry_after))
         attempt.is_gone = status in OWN_TROUBLE or self._is_gone(exchange.path, status)
         attempt.failure = f"the model server at {attempt.server.label} answers with status {status}"
@@ -489,16 +522,23 @@ class ServerRequests:
             raise NotTaken(attempt.failure)
         self._answers.refuse(exchange, error, retry_after)
 
+    def _count_long_prompt(self, exchange: Exchange, error: ServerError) -> int:
+        """llama-server's error has the number. Other engines are asked for it."""
+        if tokens := read_count(error.fields, "n_prompt_tokens"):
+            return tokens
+        return 0 if self._engine is None else self._engine.count_prompt(exchange.content)
+
     def _is_gone(self, path: str, status: int) -> bool:
         """The site chooses model and path. A client is to blame only if it wants another task than the model has."""
         return status in NO_ROUTE and (path in self._answered_paths or not self._answered_paths)
 
 
-def _follow_stop(attempt: Attempt, content: dict[str, Any], *, must_name: bool) -> StopSequences | None:
-    """Look for the request's stop sequences in the answer, if its server leaves them in or does not name them."""
-    if attempt.software is Software.TRANSFORMERS and content.get("stop"):
-        attempt.stop_removal = StopRemoval(read_stop(content["stop"]))
-    return StopSequences(content, read_stop(content.get("stop"))) if must_name else None
+def _cut_to_first_token(content: dict[str, Any]) -> None:
+    if "messages" in content or "prompt" in content:
+        content.pop("max_completion_tokens", None)
+        content["max_tokens"] = 1
+    if content.get("min_tokens"):
+        content["min_tokens"] = 1
 
 
 def _check_salt(response: ResponseReader, support: SaltSupport | None) -> bytes:

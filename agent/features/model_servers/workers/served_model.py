@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
 from agent.features.model_servers.drivers.model_server_client import Software
+from agent.features.model_servers.logic.culprit_search import EngineRequest
 from agent.features.model_servers.workers.answer_writing import AnswerWriter
-from agent.foundation.errors import Unreachable
 from agent.logic.serving.request import InferRequest
 from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.workers.runtime.request_state import Work
@@ -39,13 +39,8 @@ class Admission:
     model: ServedModel
     start: int
     """Which start of the engine has it."""
-
-
-class AdapterUnanswered(Unreachable):
-    """The engine has not answered while it was to load a request's adapter."""
-
-    start = 0
-    """As in ``Admission``."""
+    is_trial: bool = False
+    """The request only has to show that the engine survives it (``culprit_search``)."""
 
 
 class ManagedServer(Protocol):
@@ -53,21 +48,33 @@ class ManagedServer(Protocol):
 
     software: Software
 
+    def follow(self, work: Work, content: dict[str, Any]) -> AbstractContextManager[EngineRequest]:
+        """Keep track of a request for as long as the worker has it."""
+        ...
+
     def admit(
-        self, work: Work, request: InferRequest, content: dict[str, Any], after: int
+        self, work: Work, request: InferRequest, content: dict[str, Any], followed: EngineRequest
     ) -> AbstractContextManager[Admission]:
         """Wait until the engine can take a request, and spell ``content`` for it.
 
-        ``after``: the start of the engine that has lost the request; 0 if none has.
+        If the engine ends meanwhile, ``followed`` has one more loss. ``await_verdict`` must follow then.
         """
+        ...
+
+    def await_verdict(self, work: Work, request: InferRequest, followed: EngineRequest) -> None:
+        """Wait until the end of the engine is judged; raise ``EngineCrashed`` if this request has caused it."""
+        ...
+
+    def count_prompt(self, content: dict[str, Any]) -> int:
+        """As ``Engine.count_prompt``."""
+        ...
+
+    def shorten_answer(self, content: dict[str, Any]) -> bool:
+        """As ``Engine.shorten_answer``."""
         ...
 
     def note_answered(self, work: Work, ran: RunStats) -> None:
         """Note that the engine is done with a request, just before the last piece of its answer is sent."""
-        ...
-
-    def note_cut_off(self) -> None:
-        """Note that the engine has dropped a request, which still counts as running."""
         ...
 
     def note_hang(self, start: int) -> None:

@@ -140,7 +140,8 @@ class AnswerBlocks(ABC):
         for call in piece.get("tool_calls") or ():
             self._add_call(call)
         self._finish = piece.get("finish_reason") or self._finish
-        if isinstance(stop_text := piece.get("stop_reason"), str):  # vLLM also names tokens
+        # The second key is SGLang's. Both engines also name tokens there.
+        if isinstance(stop_text := piece.get("stop_reason") or piece.get("matched_stop"), str):
             self._stop_text = stop_text
         if usage := piece.get("usage"):
             self.usage = _usage(usage)

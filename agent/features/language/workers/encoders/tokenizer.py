@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from tokenizers import Tokenizer, normalizers
 
-from agent.features.language.logic.encoder_request import PROMPT_SYNONYMS, PROMPTS_NOTE, Text, Truncation
+from agent.features.language.logic.encoder_request import PROMPTS_NOTE, Text, Truncation, choose_prompt
 from agent.features.language.logic.token_ids import TokenIdCheck, foreign_tokens
 from agent.features.language.workers.encoders.encoder import EncoderSettings, Tokens
 from agent.foundation.errors import UsageError
@@ -63,10 +63,7 @@ class EncoderTokenizer:
                 "this version of the model was stored without its prefixes",
                 mend="push it again, or leave out input_type and prompt_name",
             )
-        synonyms = next((names for names in PROMPT_SYNONYMS if name in names), ())
-        if not synonyms and name not in self._prompts:
-            raise UsageError(f"the model has no prefix {name!r:.80}", why=f"it has {', '.join(self._prompts)}")
-        return next(filter(None, map(self._prompts.get, (name, *synonyms))), "")
+        return choose_prompt(self._prompts, name)
 
     def texts(
         self, texts: Sequence[Text], cut: Truncation | None = None, prompt_name: str | None = None

@@ -69,6 +69,8 @@ class Engine(ABC):
         self.label = ENGINES[settings.engine].label
         self.is_given_gpu = False
         """Whether the site wants the model on a GPU."""
+        self.context_tokens = 0
+        """As in ``ModelLoaded``; ``inspect`` sets it."""
 
     @abstractmethod
     def make_command(self, folder: Path, adapters: Sequence[Adapter]) -> EngineCommand:
@@ -81,6 +83,9 @@ class Engine(ABC):
     def adjust_start(self, lines: Sequence[str]) -> bool:  # noqa: ARG002 - for subclasses
         """Take the last lines of a start that has failed; return whether another command may succeed."""
         return False
+
+    def inspect(self, server: ModelServer) -> None:  # noqa: B027 - for subclasses
+        """Ask an engine that has just started what it can do. May raise ``AtollError``."""
 
     def count_requests(self) -> int:
         """Return the most requests that it runs at once."""
@@ -107,11 +112,15 @@ class Engine(ABC):
         return "atoll model logs shows its output"
 
     def is_crash(self, status: int) -> bool:
-        """Whether a request may have caused this end, so that the requests that it had are not repeated.
+        """Whether this exit status shows a fault that a request may have caused."""
+        return -status in CRASH_SIGNALS
+
+    def tells_crash(self, line: str) -> bool:  # noqa: ARG002 - for subclasses
+        """Whether a line shows such a fault in a child process.
 
         An engine with several processes exits in the same way whether one of them was killed or has failed.
         """
-        return -status in CRASH_SIGNALS
+        return False
 
     def read_memory(self) -> tuple[int, int]:
         """As ``GpuLibrary.read_memory``. The GPU's shared worker reports that."""
@@ -140,6 +149,14 @@ class Engine(ABC):
         Raises:
             UsageError: the engine would ignore a part of the request, or must not get it.
         """
+
+    def count_prompt(self, server: ModelServer, request: Mapping[str, Any]) -> int:  # noqa: ARG002 - for subclasses
+        """Return the tokens of a prepared request's longest prompt; 0 if it cannot. May raise ``AtollError``."""
+        return 0
+
+    def shorten_answer(self, server: ModelServer, request: dict[str, Any]) -> bool:  # noqa: ARG002 - for subclasses
+        """Lower the token limit of a request that it has refused as too long; False if that does not help."""
+        return False
 
     def begin_request(self, number: int, request: dict[str, Any], owner: bytes) -> None:  # noqa: B027 - for subclasses
         """Keep the prompt caches of owners apart, if ``cache_salt`` does not. ``end_request`` follows, maybe twice."""

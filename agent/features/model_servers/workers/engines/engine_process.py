@@ -4,6 +4,7 @@ The engine makes its socket in a temporary folder, which is deleted once the mod
 process can reach the socket, through a descriptor.
 """
 
+import math
 import os
 import signal
 import subprocess
@@ -32,6 +33,8 @@ STOP_S_MAX: Final = 60.0
 """Time for the kernel to take back the memory of a large engine, before its sandbox is killed too."""
 HEALTH_S_MAX: Final = 30.0
 """An engine that ignores HTTP for so long hangs."""
+CRASH_S_MAX: Final = 60.0
+"""An engine has ended this long after it has told of a crash. An older line has only quoted a request."""
 POLL_S: Final = 0.05
 LINE_BYTES_MAX: Final = 4096
 LINES_KEPT: Final = 400
@@ -61,6 +64,7 @@ class EngineProcess:
         self._is_loading = False
         self.is_stopped_for_good = False
         self._lines: deque[str] = deque(maxlen=LINES_KEPT)
+        self._told_crash_at = -math.inf
 
     def start(self, adapters: Sequence[Adapter] = ()) -> None:
         """Start the engine, and wait until it has loaded the model. It ends with the calling thread.
@@ -77,6 +81,11 @@ class EngineProcess:
         while self.engine.must_start_again():
             self.stop()
             self._start(adapters)
+        try:
+            self.engine.inspect(self.server)
+        except AtollError:
+            self.stop()
+            raise
 
     def _start(self, adapters: Sequence[Adapter]) -> None:
         with tempfile.TemporaryDirectory(prefix="atoll-", ignore_cleanup_errors=True) as folder:
@@ -105,14 +114,20 @@ class EngineProcess:
             self._has_ended = threading.Event()
             self._is_loading = True
             self._lines.clear()
+            self._told_crash_at = -math.inf
             start_thread("output", self._copy_output, process)
+
+    def begin_stop(self) -> None:
+        """Have the engine and its children ended. A large one then needs seconds to give its memory back."""
+        if (process := self._process) is not None:
+            process.send_signal(self.engine.stop_signal)
+            process.send_signal(signal.SIGCONT)  # a suspended sandbox would not take the signal
 
     def stop(self) -> str:
         """End the engine and its children, unless they have ended; return how it has."""
         if (process := self._process) is None:
             return ""
-        process.send_signal(self.engine.stop_signal)
-        process.send_signal(signal.SIGCONT)  # a suspended sandbox would not take the signal
+        self.begin_stop()
         if not self._has_ended.wait(STOP_S_MAX):
             process.kill()
             self._has_ended.wait()
@@ -129,11 +144,19 @@ class EngineProcess:
         """Give an engine that has stopped listening a moment to end by itself; return whether it has."""
         return self._has_ended.wait(END_S)
 
-    def has_crashed(self) -> bool:
-        """Whether the engine has just ended by a fault that a request may have caused."""
-        process, has_ended = self._process, self.await_end()
-        assert process is not None
-        return has_ended and self.engine.is_crash(process.returncode)
+    @property
+    def has_told_crash(self) -> bool:
+        """Whether its output has lately shown a fault. A request may have forged that, so it never ends the engine."""
+        return time.monotonic() < self._told_crash_at + CRASH_S_MAX
+
+    def find_crash(self) -> float | None:
+        """Return when the engine that is ending has had a fault that a request may have caused; None if it has not."""
+        assert self._process is not None
+        if not self.has_told_crash:
+            self.stop()
+        if self.has_told_crash:  # now also by its last lines
+            return self._told_crash_at
+        return time.monotonic() if self.engine.is_crash(self._process.returncode) else None
 
     def is_healthy(self, timeout_s: float = HEALTH_S_MAX) -> bool:
         """Whether the engine says that it can answer."""
@@ -169,6 +192,8 @@ class EngineProcess:
             for line in _read_lines(process.stdout):
                 if self._is_loading and (progress := self.engine.read_progress(line)):
                     self._on_progress(progress)
+                if self.engine.tells_crash(line) and not self.has_told_crash:
+                    self._told_crash_at = time.monotonic()
                 if self.engine.read_output(line):
                     self._lines.append(line)
                     with suppress(OSError):  # a full disk must not end the engine

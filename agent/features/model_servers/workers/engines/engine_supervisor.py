@@ -1,6 +1,5 @@
 """Keeps the engine of one model running, and tells the control process how it is."""
 
-import os
 import sys
 import threading
 import time
@@ -77,7 +76,6 @@ class EngineSupervisor:
             self._report_end(trouble)
             ends = 0 if time.monotonic() > started_at + STEADY_S else ends + 1
             time.sleep(RESTART.pause_s(ends))
-            self._gate.close_when_idle(END_S)  # the next engine may number its adapters differently
 
     def note_progress(self, progress: str) -> None:
         """Take what the engine has printed of its load."""
@@ -98,12 +96,6 @@ class EngineSupervisor:
         self.is_in_doubt.set()
         return True
 
-    def end_if_crashed(self) -> None:
-        """End this process if the engine has crashed during a request, which then does not crash other sites too."""
-        if self._process.has_crashed():
-            self._end_if_gpu_failed()
-            os._exit(1)
-
     def _start(self, loaded: ModelLoaded) -> ModelLoaded:
         failures = 0
         while True:
@@ -119,7 +111,8 @@ class EngineSupervisor:
                     raise
                 time.sleep(RESTART.pause_s(failures))
             else:
-                placed = self._engine.describe_load(replace(loaded, requests=self._engine.count_requests()))
+                requests, context = self._engine.count_requests(), self._engine.context_tokens
+                placed = self._engine.describe_load(replace(loaded, requests=requests, context_tokens=context))
                 self._adapters.end_start(starting)
                 return placed
 
@@ -155,11 +148,19 @@ class EngineSupervisor:
         self._gate.close()
         if time.monotonic() >= asked_at + HEALTH_S_MAX:
             return "does not answer"
+        if self._process.has_told_crash:
+            return "has crashed"
         return "has ended" if self._process.await_end() else "says that it has failed"
 
     def _report_end(self, trouble: str) -> None:
-        end = self._process.stop()
+        # The verdict must not wait for the end: after a few silent seconds, a gateway also asks another site.
+        self._process.begin_stop()
+        crashed_at = self._process.find_crash()
         self._end_if_gpu_failed()
+        # All its requests must be known as lost. Besides, the next engine may number its adapters differently.
+        self._gate.close_when_idle(END_S)
+        self._gate.judge(crashed_at)
+        end = self._process.stop()
         how = f"has ended ({end})" if trouble == "has ended" else trouble
         reason = f"{self._engine.label} {how}, and is started again"
         _log(reason)

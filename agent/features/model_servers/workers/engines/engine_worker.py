@@ -24,11 +24,12 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.open_files import raise_open_files
 from agent.features.language.logic.translation.answer_blocks import KEEPALIVE
+from agent.features.model_servers.logic.culprit_search import EngineRequest, Standing, list_traits
 from agent.features.model_servers.workers.answer_writing import AnswerWriter
 from agent.features.model_servers.workers.engines.adapter_trials import AdapterTrials
 from agent.features.model_servers.workers.engines.adapter_turns import AdapterTurns
 from agent.features.model_servers.workers.engines.engine import Engine
-from agent.features.model_servers.workers.engines.engine_adapters import EngineAdapters, HeldAdapter
+from agent.features.model_servers.workers.engines.engine_adapters import EngineAdapters
 from agent.features.model_servers.workers.engines.engine_process import EngineProcess
 from agent.features.model_servers.workers.engines.engine_supervisor import EngineSupervisor
 from agent.features.model_servers.workers.engines.kernel_cache import remove_unused_caches
@@ -39,9 +40,10 @@ from agent.features.model_servers.workers.engines.transformers_serve import Tran
 from agent.features.model_servers.workers.engines.vllm import Vllm
 from agent.features.model_servers.workers.model_server_proxy import ASSUMED_US
 from agent.features.model_servers.workers.model_server_requests import ServerRequests
-from agent.features.model_servers.workers.served_model import AdapterUnanswered, Admission, ServedModel
+from agent.features.model_servers.workers.served_model import Admission, ServedModel
 from agent.features.model_servers.workers.server_pool import ServerPool
 from agent.foundation.errors import AtollError, Unreachable
+from agent.logic.serving.error_responses import EngineCrashed
 from agent.logic.serving.language_interface import ENGINE, language_signature
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.request import InferRequest
@@ -108,54 +110,84 @@ class ServingEngine:
         self._supervisor.note_progress(progress)
 
     @contextmanager
-    def admit(self, work: Work, request: InferRequest, content: dict[str, Any], after: int) -> Iterator[Admission]:
+    def follow(self, work: Work, content: dict[str, Any]) -> Iterator[EngineRequest]:
+        """As ``ManagedServer.follow``."""
+        followed = EngineRequest(list_traits(content, work.ring.body_bytes))
+        try:
+            yield followed
+        finally:
+            self.gate.forget(followed)
+
+    @contextmanager
+    def admit(
+        self, work: Work, request: InferRequest, content: dict[str, Any], followed: EngineRequest
+    ) -> Iterator[Admission]:
         """As ``ManagedServer.admit``."""
         key = work.ring.key
-        is_base = key == self._message.key
+        # A new worker gets the adapters one by one, while the gateway already sends their requests.
+        until = time.monotonic() + ADAPTER_S_MAX
+        self.gate.enter(
+            work,
+            followed,
+            partial(self._keep_alive, work, request),
+            lambda: key == self._message.key or self.adapters.is_ready(key) or time.monotonic() > until,
+        )
+        is_trial = followed.standing is Standing.SUSPECT
         with ExitStack() as ending:
-            # A new worker gets the adapters one by one, while the gateway already sends their requests.
-            until = time.monotonic() + ADAPTER_S_MAX
-            start = self.gate.enter(
-                work,
-                partial(self._keep_alive, work, request),
-                lambda: is_base or self.adapters.is_ready(key) or time.monotonic() > until,
-                after,
-            )
             ending.callback(self.gate.leave)
-            held = None if is_base else self.adapters.find(key)
-            self._engine.prepare(content, None if held is None else held.adapter)
-            ending.callback(self.note_answered, work, NOT_RUN)
-            if held is not None or not self._engine.mixes_adapters:
-                self._turns.take(work, partial(self._keep_alive, work, request))
-            model = self._base
-            if held is not None:
-                self._take_adapter(held, start)
-                ending.callback(self.adapters.give_back, held)
-                writer = AnswerWriter(self._sign(held.message.name, held.message.version), self._message.site)
-                model = ServedModel(content["model"], writer, key, held.message.name)
-            self._engine.begin_request(id(work), content, work.ring.turn.cache_salt + model.salt)
-            yield Admission(model, start)
+            try:
+                model = self._prepare(work, request, content, ending)
+                followed.sent_at = time.monotonic()
+                yield Admission(model, followed.start, is_trial)
+            except Unreachable:
+                if self.has_lost(followed.start):
+                    self.gate.note_lost(followed)
+                raise
+            if is_trial:
+                self.gate.note_passed(followed)
 
-    def _keep_alive(self, work: Work, request: InferRequest) -> None:
-        self._base.writer.send(work, request, {"written": KEEPALIVE.decode()}, NOT_RUN, is_last=False)
+    def _prepare(self, work: Work, request: InferRequest, content: dict[str, Any], ending: ExitStack) -> ServedModel:
+        """Spell the request, and hold its adapter until ``ending`` is closed."""
+        key = work.ring.key
+        held = None if key == self._message.key else self.adapters.find(key)
+        self._engine.prepare(content, None if held is None else held.adapter)
+        ending.callback(self.note_answered, work, NOT_RUN)
+        if held is not None or not self._engine.mixes_adapters:
+            self._turns.take(work, partial(self._keep_alive, work, request))
+        model = self._base
+        if held is not None:
+            self.adapters.take(held)
+            ending.callback(self.adapters.give_back, held)
+            writer = AnswerWriter(self._sign(held.message.name, held.message.version), self._message.site)
+            model = ServedModel(content["model"], writer, key, held.message.name)
+        self._engine.begin_request(id(work), content, work.ring.turn.cache_salt + model.salt)
+        return model
+
+    def await_verdict(self, work: Work, request: InferRequest, followed: EngineRequest) -> None:
+        """As ``ManagedServer.await_verdict``."""
+        self.gate.await_verdict(work, followed, partial(self._keep_alive, work, request))
+        if followed.standing is Standing.CULPRIT:
+            raise EngineCrashed
+        if followed.standing is Standing.SUSPECT and not followed.has_begun:
+            # The gateway takes a token for progress, and then gives the request to no other site's engine.
+            self._keep_alive(work, request, RunStats(answer_tokens=1, server=self.process.server.label))
+
+    def _keep_alive(self, work: Work, request: InferRequest, ran: RunStats = NOT_RUN) -> None:
+        self._base.writer.send(work, request, {"written": KEEPALIVE.decode()}, ran, is_last=False)
         work.wait_until_taken()
 
-    def _take_adapter(self, held: HeldAdapter, start: int) -> None:
-        try:
-            self.adapters.take(held)
-        except Unreachable as error:
-            unanswered = AdapterUnanswered(error.what, why=error.why, mend=error.mend)
-            unanswered.start = start
-            raise unanswered from None
+    def count_prompt(self, content: dict[str, Any]) -> int:
+        """As ``ManagedServer.count_prompt``."""
+        return self._engine.count_prompt(self.process.server, content)
+
+    def shorten_answer(self, content: dict[str, Any]) -> bool:
+        """As ``ManagedServer.shorten_answer``."""
+        return self._engine.shorten_answer(self.process.server, content)
 
     def note_answered(self, work: Work, ran: RunStats) -> None:
         """As ``ManagedServer.note_answered``."""
         self._engine.end_request(id(work), has_run=ran.answer_tokens > 0)
         self._turns.give_back(work)
-
-    def note_cut_off(self) -> None:
-        """As ``ManagedServer.note_cut_off``."""
-        self._supervisor.end_if_crashed()
 
     def note_hang(self, start: int) -> None:
         """As ``ManagedServer.note_hang``."""

@@ -1,10 +1,11 @@
 """What the engines have in common that are Python programs, and serve a Hugging Face folder."""
 
+import json
 import os
 from abc import abstractmethod
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import orjson
 
@@ -13,6 +14,7 @@ from agent.features.model_servers.drivers.model_archive import unpack_archive
 from agent.features.model_servers.logic.engine_options import check_options
 from agent.features.model_servers.workers.engines.engine import SOCKET, Adapter, Engine, EngineCommand
 from agent.foundation.errors import Malformed
+from agent.foundation.text_file_encoding import decode_text
 from agent.wire.worker_settings import EngineSettings
 
 SANDBOX: Final = "agent.features.model_servers.workers.engines.python_sandbox"
@@ -47,6 +49,17 @@ class FolderEngine(Engine):
         for file, path in zip(description.weights, self._weights, strict=True):
             (self.model_folder / file).parent.mkdir(exist_ok=True)
             (self.model_folder / file).symlink_to(path)
+
+    def read_settings(self, name: str) -> dict[str, Any]:
+        """Return one of the model's JSON files; empty if it has none. Raises ``Malformed``."""
+        file = self.model_folder / name
+        try:  # not orjson: some configurations have Infinity
+            content = json.loads(decode_text(file.read_bytes(), name, Malformed)) if file.exists() else {}
+        except (ValueError, RecursionError):
+            content = None
+        if not isinstance(content, dict):
+            raise Malformed(f"its {name} is no JSON object", mend="correct it, and push the model as the next version")
+        return content
 
     @abstractmethod
     def list_arguments(self, socket: Path) -> list[str]:

@@ -1,11 +1,13 @@
-"""Holds requests back while their engine starts, and finds a moment at which none runs."""
+"""Holds requests back while their engine starts or tries suspects, and finds a moment at which none runs."""
 
 import threading
 import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from agent.features.model_servers.logic.culprit_search import CulpritSearch, EngineRequest, Standing
 from agent.foundation.errors import Unreachable
+from agent.logic.serving.error_responses import EngineCrashed
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import SILENCE_S, Work
 
@@ -41,29 +43,67 @@ class RequestGate:
         """Why the requests for these models do not wait."""
         self.starts = 0
         """How often it has opened."""
+        self._search = CulpritSearch()
 
     def enter(
-        self, work: Work, keep_alive: Callable[[], None], is_ready: Callable[[], bool] = lambda: True, after: int = 0
-    ) -> int:
-        """Wait until the engine takes requests, and return ``starts``. ``leave`` must follow.
+        self,
+        work: Work,
+        request: EngineRequest,
+        keep_alive: Callable[[], None],
+        is_ready: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """Wait until the engine takes the request, and set its ``start``. ``leave`` must follow.
 
         ``keep_alive`` tells the gateway that the request still waits. ``is_ready``: a further condition.
-        ``after``: the ``starts`` of an engine that has lost the request.
 
         Raises:
             Terminated: the request is over.
             Unreachable: it is to go to another site.
+            EngineCrashed: it is the culprit.
         """
         held = HeldRequest(work, keep_alive)
         while True:
             with self._lock:
-                if self._is_open and self.starts > after and time.monotonic() >= self._drain_until and is_ready():
+                if request.standing is Standing.CULPRIT:
+                    raise EngineCrashed
+                is_open = self._is_open and time.monotonic() >= self._drain_until
+                if is_open and self.starts > request.lost_start and self._search.may_run(request) and is_ready():
                     self._running += 1
-                    return self.starts
-                if why := self._released.get(work.ring.key):
+                    request.start, request.sent_at = self.starts, time.monotonic()
+                    return
+                if request.standing is Standing.FREE and (why := self._released.get(work.ring.key)):
                     raise Unreachable(why, mend="ask again")
                 self._lock.wait(LOOK_S)
             held.go_on_waiting()
+
+    def await_verdict(self, work: Work, request: EngineRequest, keep_alive: Callable[[], None]) -> None:
+        """Wait until a lost request is free, a suspect or the culprit; raises ``Terminated`` if it is over."""
+        held = HeldRequest(work, keep_alive)
+        while True:
+            with self._lock:
+                if self._lock.wait_for(lambda: request.standing is not Standing.LOST, LOOK_S):
+                    return
+            held.go_on_waiting()
+
+    def note_lost(self, request: EngineRequest) -> None:
+        """As ``CulpritSearch.note_lost``."""
+        with self._lock:
+            self._search.note_lost(request)
+
+    def judge(self, crashed_at: float | None) -> None:
+        """As ``CulpritSearch.judge``, for the start that has just ended."""
+        with self._lock:
+            self._search.judge(self.starts, crashed_at)
+
+    def note_passed(self, request: EngineRequest) -> None:
+        """As ``CulpritSearch.note_passed``."""
+        with self._lock:
+            self._search.note_passed(request)
+
+    def forget(self, request: EngineRequest) -> None:
+        """As ``CulpritSearch.forget``."""
+        with self._lock:
+            self._search.forget(request)
 
     def is_open_for(self, start: int) -> bool:
         """Whether the engine that has started as this one in turn still takes requests."""

@@ -1,17 +1,17 @@
-"""SGLang. It has not run here: its flags, routes, metrics, output and errors are those in the source of 1.0.1."""
+"""SGLang as an engine."""
 
 import math
-import re
 import secrets
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import MappingProxyType
-from typing import Final
+from typing import Any, Final
 
 import orjson
 
 from agent.drivers.hardware.gpu_memory import GpuMemory, read_gpu_memory
+from agent.features.language.logic.answer_reading import read_count
 from agent.features.language.logic.server_errors import ServerError
 from agent.features.model_servers.drivers.model_archive import ADAPTER_CONFIG
 from agent.features.model_servers.drivers.model_server_client import ModelServer, Software
@@ -25,6 +25,8 @@ from agent.features.model_servers.workers.engines.gpu_engine import (
     SETTING_OF_SITE,
     UNCHECKED,
     GpuEngine,
+    ask_json,
+    ends_with_answer,
 )
 from agent.foundation.errors import Malformed, Unreachable, UsageError
 from agent.logic.serving.engine_memory import ALONE_SHARE, CONTEXT_BYTES, OVERHEAD_BYTES, plan_adapter_slots
@@ -75,7 +77,6 @@ class Sglang(GpuEngine):
             "Capturing batches": "capturing CUDA graphs",
         }
     )
-    lora_failure = re.compile(r'File "[^"]*/sglang/srt/(?:lora/|arg_groups/lora_hook)')
 
     def __init__(self, settings: EngineSettings, name: str, descriptors: Sequence[int], files: Path) -> None:
         """As ``GpuEngine``."""
@@ -84,6 +85,7 @@ class Sglang(GpuEngine):
         self._key_file = files / "admin-key"
         self._key_file.touch(0o600)
         self._key_file.write_text(secrets.token_hex())
+        self._applies_seed = False
 
     def list_arguments(self, socket: Path) -> list[str]:  # noqa: ARG002 - it has a port
         """As ``FolderEngine.list_arguments``. It shortens the context by itself if the cache is too small."""
@@ -94,6 +96,7 @@ class Sglang(GpuEngine):
             *("--tp-size", str(max(1, len(settings.gpus)))),
             *("--max-running-requests", str(settings.requests)),
             *("--enable-metrics", "--enable-cache-report", "--log-level-http", "warning"),
+            "--sleep-on-idle",  # otherwise it keeps a core busy for each GPU
         ]
         if 0 < settings.gpu_share < ALONE_SHARE:  # alone, it knows best what its activations need
             fraction = find_static_fraction(settings.gpu_share, read_gpu_memory(settings.gpus))
@@ -111,12 +114,34 @@ class Sglang(GpuEngine):
 
     def list_variables(self) -> dict[str, str]:
         """As ``FolderEngine.list_variables``."""
-        return {
+        return super().list_variables() | {
             self.key_variable: self._key_file.read_text(),
             "SGLANG_RUST_SERVER": "0",  # its other HTTP server has routes and errors of its own
             # Otherwise /health takes a second, and fails while a long step runs. The worker watches the tokens itself.
             "SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION": "0",
+            # Otherwise it seems healthy for a minute after a crash, while it waits for dumps that nobody can read.
+            "SGLANG_PYSPY_DUMP_BEFORE_CRASH": "0",
+            "SGLANG_CUDA_COREDUMP_BEFORE_CRASH": "0",
+            "SGLANG_SANITIZE_NAN_LOGITS": "1",  # otherwise a grammar that allows no token ends it
         }
+
+    def read_context(self, server: ModelServer) -> int:
+        """As ``GpuEngine.read_context``. Its list of models has the context even if the cache is smaller."""
+        facts = ask_json(server._replace(key_file=self._key_file), "/server_info")
+        self._applies_seed = facts.get("enable_deterministic_inference") is True
+        return read_count(facts, "max_req_len")
+
+    def prepare(self, request: dict[str, Any], adapter: Adapter | None) -> None:
+        """As ``Engine.prepare``."""
+        if ends_with_answer(request):
+            _spell_last_answer(request)
+        super().prepare(request, adapter)
+        if "seed" in request and request.get("temperature") != 0 and not self._applies_seed:
+            raise UsageError(
+                "seed is not supported for this model",
+                why="SGLang would ignore it",
+                mend="leave it out, or have the site's operator give SGLang --enable-deterministic-inference",
+            )
 
     def name_adapter(self, adapter: Adapter) -> str:
         """As ``GpuEngine.name_adapter``."""
@@ -159,6 +184,14 @@ class Sglang(GpuEngine):
         if error is not None and error.status >= SERVER_ERROR:
             raise Unreachable("SGLang has failed", why=error.message)
         return error
+
+
+def _spell_last_answer(request: dict[str, Any]) -> None:
+    """SGLang has no ``add_generation_prompt``, and makes the user say a last message that it does not continue."""
+    if request.pop("add_generation_prompt", None) or request.get("continue_final_message") is False:
+        request["messages"][-1].setdefault("reasoning_content", "")  # with this, it keeps the role
+    else:
+        request["continue_final_message"] = True
 
 
 def find_static_fraction(share: float, memories: Sequence[GpuMemory]) -> float:

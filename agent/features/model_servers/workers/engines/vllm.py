@@ -1,13 +1,14 @@
-"""vLLM. It has not run here: its flags, routes, metrics, output and errors are those in the source of 0.36.0."""
+"""vLLM as an engine."""
 
-import re
 from http import HTTPStatus
 from pathlib import Path
 from types import MappingProxyType
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
+from agent.features.language.logic.answer_reading import read_count
 from agent.features.language.logic.server_errors import ServerError
 from agent.features.model_servers.drivers.model_server_client import ModelServer, Software
+from agent.features.model_servers.logic.encoder_spelling import spell_truncation
 from agent.features.model_servers.logic.engine_options import list_flags
 from agent.features.model_servers.workers.engines.engine import Adapter
 from agent.features.model_servers.workers.engines.gpu_engine import (
@@ -17,6 +18,8 @@ from agent.features.model_servers.workers.engines.gpu_engine import (
     SETTING_OF_SITE,
     UNCHECKED,
     GpuEngine,
+    ask_json,
+    ends_with_answer,
 )
 from agent.foundation.errors import Unreachable, UsageError
 from agent.logic.serving.engine_memory import plan_adapter_slots
@@ -56,7 +59,6 @@ class Vllm(GpuEngine):
             "Capturing CUDA graphs": "capturing CUDA graphs",
         }
     )
-    lora_failure = re.compile("does not support LoRA")
 
     def list_arguments(self, socket: Path) -> list[str]:
         """As ``FolderEngine.list_arguments``. Of two equal flags, the later one counts."""
@@ -85,12 +87,26 @@ class Vllm(GpuEngine):
 
     def list_variables(self) -> dict[str, str]:
         """As ``FolderEngine.list_variables``."""
-        return {
+        return super().list_variables() | {
             "VLLM_NO_USAGE_STATS": "1",
             "VLLM_LOGGING_COLOR": "0",
             "VLLM_USE_RUST_FRONTEND": "0",  # its other HTTP server has routes and errors of its own
             "VLLM_ALLOW_RUNTIME_LORA_UPDATING": str(int(self.has_lora)),
         }
+
+    def read_context(self, server: ModelServer) -> int:
+        """As ``GpuEngine.read_context``. Adapters come after the base."""
+        models = ask_json(server, "/v1/models").get("data") or [{}]
+        return read_count(models[0], "max_model_len")
+
+    def prepare(self, request: dict[str, Any], adapter: Adapter | None) -> None:
+        """As ``Engine.prepare``."""
+        if self.task != GENERATE:
+            spell_truncation(request, self.context_tokens)
+        super().prepare(request, adapter)
+        is_new_turn = request.get("add_generation_prompt") or request.get("continue_final_message") is False
+        if ends_with_answer(request) and not is_new_turn:
+            request |= {"continue_final_message": True, "add_generation_prompt": False}
 
     def load_adapter(self, server: ModelServer, adapter: Adapter) -> None:
         """As ``Engine.load_adapter``."""

@@ -23,6 +23,8 @@ def chat(*parts):
         ("generate", {"custom_logit_processor": "80049"}),
         ("generate", {"field_of_a_later_release": 0}),
         ("generate", {"best_of": 2}),
+        ("generate", {"prompt": "a", "tools": [{}]}),
+        ("generate", chat() | {"prompt": "a"}),
         ("generate", chat({"type": "image_url", "image_url": {"url": "http://localhost/a.png"}})),
         ("generate", chat({"type": "video_url", "video_url": "file:///a.mp4"})),
         ("generate", chat({"type": "audio_url", "audio_url": {"url": "/a.wav"}})),

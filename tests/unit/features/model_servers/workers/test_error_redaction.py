@@ -17,6 +17,8 @@ MODELS = ("own:latest", "acme-merger:latest", "chat")
         ("http://gpu", 'Post "http://127.0.0.1:4001/completion": EOF', 'Post "(hidden)": EOF'),
         ("http://gpu", "10.0.0.7:80, [fd00::1]:80, fd00::2 at 12:30:01", "(hidden), (hidden), (hidden) at 12:30:01"),
         ("http://gpu", "try acme-merger, acme-merger:latest or own", "try (hidden), (hidden) or own"),
+        ("http://gpu", 'bad\n\n  File "/opt/e/server.py", line 9, in chat_route\n POST', "bad\n POST"),
+        ("http://gpu", "cannot read /var/lib/atoll/m.json.", "cannot read (hidden)."),
         ("http://gpu", "/v1/chat/completions, chat.completion", "/v1/chat/completions, chat.completion"),
     ],
 )

@@ -18,10 +18,10 @@ from agent.features.model_servers.workers.engines.engine import Adapter
 from agent.features.model_servers.workers.engines.engine_process import EngineProcess
 from agent.features.model_servers.workers.engines.sglang import Sglang, find_static_fraction
 from agent.features.model_servers.workers.engines.vllm import Vllm
-from agent.foundation.errors import ConfigError, UsageError
+from agent.foundation.errors import ConfigError, Malformed, UsageError
 from agent.wire.worker_settings import EngineSettings
 from agent.workers.runtime.exceptions import LoadRefused
-from tests.stand_in_engine import install_stand_in
+from tests.stand_in_engine import CONTEXT, install_stand_in
 
 TYPES = {"vllm": Vllm, "sglang": Sglang}
 GIB = 1 << 30
@@ -73,7 +73,7 @@ def test_it_tells_its_progress_and_load_and_takes_each_change_of_an_adapter_twic
     engine, progress = make(name), []
     server = start(engine, progress.append)
     assert "loading the weights (75 %)" in progress
-    assert engine.read_load(server) == EngineLoad(0, 0, 0.0)
+    assert (engine.read_load(server), engine.context_tokens) == (EngineLoad(0, 0, 0.0), CONTEXT)
     adapter = write_adapter(files)
     for change, listed in 2 * [(engine.load_adapter, [adapter.name])] + 2 * [(engine.unload_adapter, [])]:
         change(server, adapter)
@@ -82,18 +82,46 @@ def test_it_tells_its_progress_and_load_and_takes_each_change_of_an_adapter_twic
         engine.load_adapter(server, write_adapter(files, r=99))
 
 
-@both
-def test_an_architecture_without_adapters_is_served(name, make, start, files):
-    engine = make(name, variables=("STAND_IN_NO_LORA=1",))
+@pytest.mark.parametrize(
+    ("name", "failure"),
+    [
+        ("vllm", "config/vllm.py ValueError: LoRA is not supported for GPT2LMHeadModel"),
+        ("vllm", "lora_model_runner_mixin.py ValueError: MambaForCausalLM does not support LoRA yet."),
+        ("sglang", "sglang/srt/lora/utils.py NotImplementedError: get_hidden_dim not implemented for c_attn"),
+    ],
+)
+def test_an_architecture_without_adapters_is_served(name, failure, make, start, files):
+    engine = make(name, variables=(f"STAND_IN_FAILURE={failure}",))
     server = start(engine)
     with pytest.raises(UsageError, match=r"applies no adapters to its base; \w+Error: "):
         engine.load_adapter(server, write_adapter(files))
+
+
+@pytest.mark.parametrize(
+    "failure",
+    [
+        "lora_model_runner_mixin.py RuntimeError: NCCL error: unhandled system error",
+        "vllm/lora/layers/base_linear.py torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 2.00 GiB.",
+    ],
+)
+def test_a_start_that_fails_for_another_reason_keeps_the_adapters(failure, make, start):
+    engine = make("vllm", variables=(f"STAND_IN_FAILURE={failure}",))
+    with pytest.raises(LoadRefused, match=failure.split()[1]):
+        start(engine)
+    assert engine.has_lora
 
 
 @both
 def test_a_failed_start_names_the_error_of_the_child(name, make, start):
     with pytest.raises(LoadRefused, match="RuntimeError: Cannot find any model weights"):
         start(make(name, weights=()))
+
+
+def test_a_damaged_file_of_settings_is_named(make):
+    engine = make("vllm")
+    (engine.model_folder / "generation_config.json").write_text("[")
+    with pytest.raises(Malformed, match=r"generation_config\.json is no JSON object"):
+        engine.read_settings("generation_config.json")
 
 
 def test_an_error_from_which_it_recovers_is_not_the_cause(make):

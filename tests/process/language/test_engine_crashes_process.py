@@ -1,0 +1,83 @@
+"""Requests that crash their engine, at two sites that both serve the model. The stand-in restarts within a second."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import httpx
+import parrots
+import pytest
+from daemon_cluster import that_met, wait_for
+from engine_sites import give_gpu
+
+from tests.stand_in_engine import POISON, install_stand_in
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+CRASHED = "engine_crashed"
+
+
+@pytest.fixture(scope="module", params=["vllm", "sglang"])
+def sites(request, tmp_path_factory):
+    def settings(site):
+        program = install_stand_in(site.folder / "engine", request.param)
+        give_gpu(site, f'[engines.{request.param}]\nprogram = "{program}"\nvariables = ["STAND_IN_TOKEN_S=0.1"]')
+
+    with that_met({"east": "DE", "west": "DE"}, settings) as started:
+        folder = parrots.write_folder(tmp_path_factory.mktemp("parrot"))
+        options = "--name", "parrot", "--engine", request.param, "--sites", "east,west"
+        started[0].cli("model", "push", str(folder), *options)
+        yield started
+
+
+def ask(site, application, text="Hello", **more):
+    request = {"model": "parrot", "messages": [{"role": "user", "content": text}], **more}
+    headers = {"Atoll-Application": application}
+    url = f"http://{site.http}/v1/chat/completions"
+    return httpx.post(url, json=request, headers=headers, timeout=240, trust_env=False)
+
+
+def count_ends(sites):
+    return sum(site.log().count("WARNING atoll.processes: model parrot:1: ") for site in sites)
+
+
+def wait_until_back(sites):
+    def is_back(site):
+        return site.log().count("parrot:1 is ready") > count_ends([site])
+
+    wait_for(lambda: all(map(is_back, sites)), 120, of=sites)
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_the_culprit_gets_an_error_and_crashes_no_engine_again(sites, is_stream):
+    wait_until_back(sites)
+    ends, application = count_ends(sites), f"once-{is_stream}"
+    for site in (sites[0], sites[0]):
+        answer = ask(site, application, POISON, stream=is_stream)
+        assert (answer.status_code, answer.json()["error"]["code"]) == (400, CRASHED), answer.text
+    assert ask(sites[0], application).status_code == 200
+    assert count_ends(sites) == ends + 1
+
+
+def test_the_requests_beside_the_culprit_are_answered(sites):
+    wait_until_back(sites)
+    ends = count_ends(sites)
+    assert ask(sites[0], "bank", max_tokens=40).status_code == 200
+    with ThreadPoolExecutor(24) as threads:
+        others = [threads.submit(ask, site, "bank", max_tokens=40) for site in 10 * sites]
+        time.sleep(1)  # each takes four seconds
+        culprit = ask(sites[0], "beside", POISON, top_k=3)
+    assert [answer.result().status_code for answer in others] == [200] * len(others)
+    assert {answer.result().json()["usage"]["completion_tokens"] for answer in others} == {40}
+    assert (culprit.status_code, culprit.json()["error"]["code"]) == (400, CRASHED), culprit.text
+    assert count_ends(sites) == ends + 1
+
+
+def test_an_application_that_keeps_crashing_engines_is_paused_and_named(sites):
+    for number in range(3):
+        wait_until_back(sites)
+        assert ask(sites[0], "shop", f"{POISON} {number}").json()["error"]["code"] == CRASHED
+    ends = count_ends(sites)
+    paused = ask(sites[0], "shop", f"{POISON} again")
+    assert (paused.status_code, 200 < int(paused.headers["Retry-After"]) <= 300) == (429, True), paused.text
+    assert (ask(sites[0], "bank").status_code, count_ends(sites)) == (200, ends)
+    named = "the application ~shop keeps crashing the engine of parrot:1"
+    wait_for(lambda: named in sites[0].cli("status", "--json", ok=False).stdout, 60, of=sites)
