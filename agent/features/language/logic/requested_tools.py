@@ -84,6 +84,28 @@ def drop_forbidden_tools(request: dict[str, Any]) -> None:
             request.pop(name, None)
 
 
+def offer_only_named_tool(request: dict[str, Any]) -> bool:
+    """If ``tool_choice`` is an object, keep only the tool that it names, and return True.
+
+    llama-server and SGLang would let the model call any other.
+
+    Raises:
+        UsageError: it names none of the tools.
+    """
+    if not isinstance(choice := request.get("tool_choice"), dict):
+        return False
+    name, tools = _function_name(choice), request.get("tools")
+    request["tools"] = [tool for tool in tools if _function_name(tool) == name] if isinstance(tools, list) else []
+    if not (name and request["tools"]):
+        raise UsageError("tool_choice names no function among the tools")
+    return True
+
+
+def _function_name(tool: Any) -> Any:
+    function = tool.get("function") if isinstance(tool, dict) else None
+    return function.get("name") if isinstance(function, dict) else None
+
+
 def _function(tool: Any, where: str) -> Function:
     match tool:
         case {"type": "function", "function": {"name": str() as name} as function}:

@@ -15,12 +15,14 @@ from typing import Any, Final
 
 from agent.drivers.hardware.sysfs_facts import usable_memory_bytes
 from agent.drivers.system.python_command import module_command
-from agent.features.model_servers.drivers.model_server_client import Software
+from agent.features.model_servers.drivers.model_server_client import ModelServer, Software
+from agent.features.model_servers.logic.tool_support import ToolSupport
 from agent.features.model_servers.workers.engines.engine import SOCKET, Adapter, Engine, EngineCommand
 from agent.features.model_servers.workers.engines.llama_server.adapter_conversion import convert_adapter
 from agent.features.model_servers.workers.engines.llama_server.dry_run import SANDBOX, DryRunResult, rehearse
 from agent.features.model_servers.workers.engines.llama_server.model import CONTEXT, read_model
 from agent.features.model_servers.workers.engines.llama_server.placement import VERBOSITY, Placement
+from agent.features.model_servers.workers.engines.llama_server.properties import read_context, read_tool_support
 from agent.features.model_servers.workers.engines.llama_server.slots import Lease, count_slots, make_slots
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_tasks import GENERATE
@@ -64,6 +66,7 @@ class LlamaServer(Engine):
         self._slots = None
         if self.task == GENERATE:
             self._slots = make_slots(settings.requests, settings.options, is_shared=settings.is_shared)
+        self._tool_support = ToolSupport()
         self._leases: dict[int, Lease] = {}
         self._adapter_bytes: dict[str, int] = {}
         self._adapter_ids: dict[str, int] = {}
@@ -139,6 +142,12 @@ class LlamaServer(Engine):
         self._leaves_context = 0 < self._context == self.placement.oversized_context
         return self._leaves_context
 
+    def inspect(self, server: ModelServer) -> None:
+        """As ``Engine.inspect``."""
+        self.context_tokens = read_context(server)
+        if self.task == GENERATE:
+            self._tool_support = read_tool_support(server)
+
     def count_requests(self) -> int:
         """As ``Engine.count_requests``."""
         return min(max(count_slots(self.settings.requests, self.settings.options), 1), LLAMA_REQUESTS_MAX)
@@ -200,6 +209,7 @@ class LlamaServer(Engine):
     def prepare(self, request: dict[str, Any], adapter: Adapter | None) -> None:
         """As ``Engine.prepare``."""
         self._model.prepare(request)
+        self._tool_support.check(request)
         request["model"] = self.name
         if self._adapter_ids:
             request["lora"] = [] if adapter is None else [{"id": self._adapter_ids[adapter.name], "scale": 1.0}]

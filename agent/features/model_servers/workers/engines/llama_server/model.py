@@ -9,7 +9,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from agent.features.language.logic.encoder_request import PROMPT_KEYS
+from agent.features.language.logic.encoder_request import (
+    PAIR_TRUNCATION_KEYS,
+    PROMPT_KEYS,
+    TRUNCATION_KEYS,
+    read_truncation,
+)
+from agent.features.language.logic.requested_tools import drop_forbidden_tools, offer_only_named_tool
+from agent.features.language.logic.text_request import read_template_options
 from agent.features.model_servers.drivers.gguf_header import GgufHeader, read_header, task_of
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK, check_task
@@ -85,13 +92,21 @@ class LlamaServerModel:
         """
         task = request.get("task")
         check_task({"task": task if task in (EMBED, RERANK) else GENERATE}, self.task)
-        for name in filter(request.get, (*_IGNORED, *PROMPT_KEYS)):
+        given = {name: value for name, value in request.items() if value is not None}
+        truncation = (*TRUNCATION_KEYS, *PAIR_TRUNCATION_KEYS) if read_truncation(given) else ()
+        for name in filter(given.get, (*_IGNORED, *PROMPT_KEYS, *truncation)):
             raise UsageError(
                 f"{name} is not supported for this model",
                 why="llama-server would ignore it",
                 mend="leave it out, or push the model's Hugging Face folder, or its GGUF file with --convert",
             )
-        _force_tool(request)
+        if "reasoning_effort" in given:
+            request["chat_template_kwargs"] = read_template_options(given)
+        if "repetition_penalty" in given:
+            request["repeat_penalty"] = request.pop("repetition_penalty")
+        drop_forbidden_tools(request)
+        if offer_only_named_tool(request):
+            request["tool_choice"] = "required"  # it takes any object for "auto"
         pictures = [*_pictures(request)]
         urls = [str(image.get("url")) for image in pictures]
         for url in urls:
@@ -130,22 +145,6 @@ def read_model(descriptors: Sequence[int]) -> LlamaServerModel:
         files[PROJECTOR] = min(projectors)
     shapes = {name: shape[::-1] for part in ordered for name, shape in zip(part.tensors, part.shapes, strict=True)}
     return LlamaServerModel(files, ordered[0], task_of(ordered), shapes)
-
-
-def _force_tool(request: dict[str, Any]) -> None:
-    """Offer only the tool that ``tool_choice`` names: the server takes any object there for ``auto``."""
-    if not isinstance(choice := request.get("tool_choice"), dict):
-        return
-    name = _function_name(choice)
-    request["tools"] = [tool for tool in _listed(request, "tools") if name and _function_name(tool) == name]
-    request["tool_choice"] = "required"
-    if not request["tools"]:
-        raise UsageError("tool_choice names no function among the tools")
-
-
-def _function_name(tool: Any) -> Any:
-    function = tool.get("function") if isinstance(tool, dict) else None
-    return function.get("name") if isinstance(function, dict) else None
 
 
 def _pictures(request: Mapping[str, Any]) -> Iterator[dict[str, Any]]:

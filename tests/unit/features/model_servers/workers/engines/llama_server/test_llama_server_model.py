@@ -74,3 +74,15 @@ def test_a_parameter_that_the_server_would_ignore_is_refused(name: str) -> None:
     model().prepare({name: None})
     with pytest.raises(UsageError, match=f"{name} is not supported"):
         model().prepare({name: 1})
+
+
+def test_truncation_is_refused_unless_it_is_switched_off() -> None:
+    model().prepare({"truncate": "NONE", "truncation_direction": "Right", "max_tokens_per_doc": 0})
+    for name in ("truncate_prompt_tokens", "max_tokens_per_doc"):
+        with pytest.raises(UsageError, match=f"{name} is not supported"):
+            model().prepare({"truncate": False, name: 8})
+
+
+def test_the_repetition_penalty_gets_the_name_that_the_server_reads() -> None:
+    model().prepare(request := {"repetition_penalty": 1.2})
+    assert request == {"repeat_penalty": 1.2}
