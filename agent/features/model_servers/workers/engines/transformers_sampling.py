@@ -7,15 +7,14 @@ Source: transformers 5.27.1, ``cli/serving/utils.py`` and ``generation/continuou
 """
 
 import json
-import math
-from pathlib import Path
+from collections.abc import Mapping
 from typing import Any, Final
 
-from agent.features.language.logic.text_request import read_biases, read_number
-from agent.foundation.errors import Malformed, UsageError
-from agent.foundation.text_file_encoding import decode_text
+from agent.features.language.logic.text_request import read_number
+from agent.features.model_servers.logic.engine_values import check_values
+from agent.features.model_servers.logic.model_config import read_number as read_size
+from agent.features.model_servers.logic.model_config import text_config
 
-_GENERATION: Final = "generation_config.json"
 _DEFAULTS: Final = {"do_sample": False, "temperature": 1.0, "top_k": 50, "top_p": 1.0}
 """Those of transformers."""
 _WITH_EFFECT: Final = {"do_sample": True, "temperature": 0.5, "top_k": 50, "top_p": 0.5}
@@ -28,21 +27,16 @@ _TOKENS: Final = ("bos_token_id", "eos_token_id", "pad_token_id", "decoder_start
 class TransformersSampling:
     """The sampling of one model."""
 
-    def __init__(self, folder: Path) -> None:
-        """Read the model's defaults; raises ``Malformed``."""
-        config = _read_object(folder / "config.json")
+    def __init__(self, config: Mapping[str, Any], generation_config: Mapping[str, Any]) -> None:
+        """Take the content of the model's two files. Without the second, transformers takes tokens from the first."""
+        self._vocabulary = read_size(text_config(config), "vocab_size")
         parts = config.get("text_config") or {}, config
-        self._vocabulary = next((part["vocab_size"] for part in parts if part.get("vocab_size")), math.inf)
-        self._file = folder / _GENERATION
-        if self._file.exists():
-            self._settings = _read_object(self._file)
-        else:  # transformers takes them from the model's configuration
-            self._settings = {name: part[name] for part in parts for name in _TOKENS if part.get(name) is not None}
+        tokens = {name: part[name] for part in parts for name in _TOKENS if part.get(name) is not None}
+        self._settings = dict(generation_config or tokens)
 
-    def prepare_continuous_batching(self) -> None:
-        """Rewrite the model's file, so that continuous batching applies each request's settings."""
-        self._file.unlink(missing_ok=True)
-        self._file.write_text(json.dumps(self._settings | _WITH_EFFECT))
+    def make_file_for_batching(self) -> str:
+        """Return a ``generation_config.json`` with which continuous batching applies each request's settings."""
+        return json.dumps(self._settings | _WITH_EFFECT)
 
     def correct_values(self, request: dict[str, Any]) -> None:
         """Raise ``UsageError`` for values at which the engine would fail, end, or write nonsense."""
@@ -50,15 +44,10 @@ class TransformersSampling:
         if temperature is not None and temperature < _TEMPERATURE_MIN:
             request["temperature"] = 0
         read_number(request, "top_p", 0, 1)
-        read_number(request, "seed", -(1 << 63), (1 << 63) - 1, is_integer=True)
-        if biases := read_biases(request.pop("logit_bias", None) or {}):
-            if (token := max(biases)[0]) >= self._vocabulary:
-                raise UsageError(
-                    f"logit_bias has the token {token}",
-                    why=f"the model has {self._vocabulary} tokens",
-                    mend="take the IDs from this model's tokenizer",
-                )
-            request["logit_bias"] = {str(token): float(bias) for token, bias in biases}  # it takes no whole numbers
+        biases = request.pop("logit_bias", None) or {}
+        check_values({"seed": request.get("seed"), "logit_bias": biases}, self._vocabulary)
+        if biases:  # it takes no whole numbers
+            request["logit_bias"] = {token: float(bias or 0) for token, bias in biases.items()}
 
     def make_generation_config(self, request: dict[str, Any]) -> str:
         """Return the request's ``generation_config``. The engine puts ``temperature`` and ``top_p`` on top of it."""
@@ -69,14 +58,3 @@ class TransformersSampling:
         if not sampling["temperature"]:  # a model that is greedy in this way
             sampling |= {"do_sample": bool(request.get("temperature")), "temperature": 1.0}
         return json.dumps(sampling)
-
-
-def _read_object(file: Path) -> dict[str, Any]:
-    try:
-        # Not orjson: some configurations have Infinity.
-        content = json.loads(decode_text(file.read_bytes(), file.name, Malformed))
-    except (ValueError, RecursionError):
-        content = None
-    if not isinstance(content, dict):
-        raise Malformed(f"its {file.name} is no JSON object", mend="correct it, and push the model as the next version")
-    return content

@@ -10,11 +10,13 @@ from typing import Any, Final
 
 import psutil
 
-from agent.features.language.logic.text_request import read_number
+from agent.features.language.logic.requested_tools import drop_forbidden_tools
+from agent.features.language.logic.text_request import read_number, read_template_options
 from agent.features.model_servers.drivers.model_server_client import Software
 from agent.features.model_servers.logic.engine_options import list_flags
 from agent.features.model_servers.workers.engines.engine import Adapter
 from agent.features.model_servers.workers.engines.folder_engine import FolderEngine
+from agent.features.model_servers.workers.engines.transformers_model import read_model
 from agent.features.model_servers.workers.engines.transformers_sampling import TransformersSampling
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK, check_task
@@ -31,15 +33,15 @@ _IGNORED: Final = {
     "logprobs": False,
     "n": 1,
     "presence_penalty": 0,
-    "reasoning_effort": None,
     "response_format": {"type": "text"},
     "tool_choice": "auto",
     "top_logprobs": 0,
     "web_search_options": None,
 }
 """The fields that it would ignore, each with the value that asks for nothing."""
-_TEMPLATE_SWITCHES: Final = ("enable_thinking", "thinking")
+_TEMPLATE_SWITCHES: Final = ("enable_thinking", "reasoning_effort", "thinking")
 """It passes ``chat_template_kwargs`` on as arguments, among which is ``chat_template``."""
+_GENERATION: Final = "generation_config.json"
 _CONTINUOUS: Final = "continuous-batching"
 _CPU_CACHE_SHARE_MAX: Final = 0.6
 """What continuous batching would take of the machine's memory by itself."""
@@ -58,9 +60,14 @@ class TransformersServe(FolderEngine):
         if self.task != GENERATE:
             raise UsageError("transformers serve only generates text", mend="push the model without --engine")
         self._is_continuous = _CONTINUOUS in self.options or f"--{_CONTINUOUS}" in settings.options
-        self._sampling = TransformersSampling(self.model_folder)
+        config = self.read_settings("config.json")
+        self._model = read_model(self.model_folder, config, self.read_settings("tokenizer_config.json"))
+        self.context_tokens = _find_limit([*list_flags(self.options), *settings.options]) or self._model.context
+        self._sampling = TransformersSampling(config, self.read_settings(_GENERATION))
         if self._is_continuous:
-            self._sampling.prepare_continuous_batching()
+            file = self.model_folder / _GENERATION
+            file.unlink(missing_ok=True)
+            file.write_text(self._sampling.make_file_for_batching())
 
     def list_arguments(self, socket: Path) -> list[str]:  # noqa: ARG002 - it has a port
         """As ``FolderEngine.list_arguments``."""
@@ -93,6 +100,10 @@ class TransformersServe(FolderEngine):
         """As ``Engine.prepare``."""
         task = request.get("task")
         check_task({"task": task if task in (EMBED, RERANK) else GENERATE}, self.task)
+        drop_forbidden_tools(request)
+        self._model.check(request)
+        _refuse_field(request, "continue_final_message", neutral=False, why="cannot continue a message")
+        _refuse_field(request, "add_generation_prompt", neutral=True, why="always begins a new message")
         for name, neutral in _IGNORED.items():
             _refuse_field(request, name, neutral, "would ignore it")
         _refuse_field(request, "frequency_penalty", 0, "would apply a much stronger penalty of another kind")
@@ -102,13 +113,22 @@ class TransformersServe(FolderEngine):
             raise UsageError("generation_config is not supported", why="it could make the engine load other files")
         self._sampling.correct_values(request)
         request["generation_config"] = self._sampling.make_generation_config(request)
-        given = request.get("chat_template_kwargs") or {}
-        if not isinstance(given, dict) or given.keys() - _TEMPLATE_SWITCHES:
-            raise UsageError(f"chat_template_kwargs can have only {' and '.join(_TEMPLATE_SWITCHES)} for this model")
+        variables = read_template_options({name: value for name, value in request.items() if value is not None})
+        if variables.keys() - _TEMPLATE_SWITCHES:
+            raise UsageError(f"chat_template_kwargs can have only {', '.join(_TEMPLATE_SWITCHES)} for this model")
+        if request.pop("reasoning_effort", None):
+            request["chat_template_kwargs"] = variables
         request.pop("cache_salt", None)  # it would refuse that, and keeps no prompt without continuous batching
         if (limit := request.pop("max_completion_tokens", None)) is not None:
             request["max_tokens"] = limit
-        read_number(request, "max_tokens", 1, 1 << 31, is_integer=True)
+        limit = read_number(request, "max_tokens", 1, 1 << 31, is_integer=True)
+        if limit and self.context_tokens:  # it would write on beyond the context
+            request["max_tokens"] = min(limit, self.context_tokens)
+
+
+def _find_limit(arguments: Sequence[str]) -> int:
+    """Return the last ``--max-model-len``; 0 if there is none. No route tells it."""
+    return int([0, *re.findall(r"--max-model-len[ =](\d+)", " ".join(arguments))][-1])
 
 
 def _refuse_field(request: dict[str, Any], name: str, neutral: object, why: str) -> None:

@@ -5,15 +5,11 @@ import json
 import pytest
 
 from agent.features.model_servers.workers.engines.transformers_sampling import TransformersSampling
-from agent.foundation.errors import Malformed, UsageError
+from agent.foundation.errors import UsageError
 
 CREATIVE = {"do_sample": True, "temperature": 0.6, "top_k": 20, "top_p": 0.9}
 PLAIN = {"temperature": 1.0, "top_k": 50, "top_p": 1.0}
-
-
-@pytest.fixture(autouse=True)
-def _config(tmp_path):
-    (tmp_path / "config.json").write_text('{"vocab_size": 1000}')
+CONFIG = {"vocab_size": 1000}
 
 
 @pytest.mark.parametrize(
@@ -28,25 +24,14 @@ def _config(tmp_path):
         ({"do_sample": True, "temperature": 0}, {}, PLAIN | {"do_sample": False}),
     ],
 )
-def test_a_request_samples_as_it_asks_or_else_as_its_model_does(tmp_path, own, asked, expected):
-    (tmp_path / "generation_config.json").write_text(json.dumps(own))
-    sampling = TransformersSampling(tmp_path)
-    sampling.prepare_continuous_batching()
-    assert json.loads(sampling.make_generation_config(asked)) == expected
+def test_a_request_samples_as_it_asks_or_else_as_its_model_does(own, asked, expected):
+    assert json.loads(TransformersSampling(CONFIG, own).make_generation_config(asked)) == expected
 
 
-def test_a_model_without_the_file_keeps_its_end_of_text(tmp_path):
+def test_a_model_without_the_file_keeps_its_end_of_text():
     config = {"bos_token_id": 1, "eos_token_id": None, "text_config": {"eos_token_id": [2, 3]}}
-    (tmp_path / "config.json").write_text(json.dumps(config))
-    TransformersSampling(tmp_path).prepare_continuous_batching()
-    written = json.loads((tmp_path / "generation_config.json").read_text())
+    written = json.loads(TransformersSampling(config, {}).make_file_for_batching())
     assert (written["bos_token_id"], written["eos_token_id"], written["do_sample"]) == (1, [2, 3], True)
-
-
-def test_a_damaged_file_is_named(tmp_path):
-    (tmp_path / "generation_config.json").write_text("[")
-    with pytest.raises(Malformed, match=r"generation_config\.json"):
-        TransformersSampling(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -58,12 +43,12 @@ def test_a_damaged_file_is_named(tmp_path):
         *({"logit_bias": value} for value in ({"1000": 5}, {"504": 1e39}, {"x": 1}, [504])),
     ],
 )
-def test_a_value_that_the_engine_mishandles_is_refused(tmp_path, asked):
+def test_a_value_that_the_engine_mishandles_is_refused(asked):
     with pytest.raises(UsageError):
-        TransformersSampling(tmp_path).correct_values(asked)
+        TransformersSampling(CONFIG, {}).correct_values(asked)
 
 
-def test_a_tiny_temperature_is_greedy_and_biases_are_floats(tmp_path):
+def test_a_tiny_temperature_is_greedy_and_biases_are_floats():
     request = {"temperature": 1e-45, "logit_bias": {"999": -100}}
-    TransformersSampling(tmp_path).correct_values(request)
+    TransformersSampling(CONFIG, {}).correct_values(request)
     assert json.dumps(request) == '{"temperature": 0, "logit_bias": {"999": -100.0}}'
