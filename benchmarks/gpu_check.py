@@ -42,7 +42,7 @@ STOP_S = 10.0
 """For a step that is cut to record what it has, and to stop its sites."""
 STEP_S_MIN = 15.0
 """No step finds anything in less."""
-LOOK_S = 0.1
+LOOK_S = 0.25
 EVIDENCE_SHOWN_MAX = 300
 
 
@@ -89,21 +89,20 @@ class RunningStep:
         now = time.monotonic()
         if self._process.poll() is not None:
             return self._finish()
+        self._note_descendants()
         if self._cut_at is None and now > self._began + self._limit_s:
             self.cut(f"it has overrun its {self._limit_s:.0f} s; name it in --steps, and raise --seconds")
         elif self._cut_at is not None and now > self._cut_at + STOP_S:
-            self._note_descendants()
             self._process.kill()
         return None
 
     def cut(self, reason: str) -> None:
         if self._cut_at is None and self._process.poll() is None:
             self._cut_at, self._reason = time.monotonic(), reason
-            self._note_descendants()
             os.killpg(self._process.pid, signal.SIGTERM)
 
     def _note_descendants(self) -> None:
-        """Sites have sessions of their own, so no signal to the group reaches them."""
+        """Sites have sessions of their own, so no signal to the group reaches them, and a crash orphans them."""
         with suppress(psutil.NoSuchProcess):
             self._descendants.update(psutil.Process(self._process.pid).children(recursive=True))
 

@@ -51,6 +51,12 @@ def run_scripts(check, folder, scripts, seconds=120.0):
     return json.loads(report.read_text())["steps"]
 
 
+def has_site_ended(step):
+    sites = [process for process in psutil.process_iter() if process.pid == step["rows"][0]["figures"]["site"]]
+    _, alive = psutil.wait_procs(sites, timeout=5)
+    return all(process.status() == psutil.STATUS_ZOMBIE for process in alive)
+
+
 def results_of(step):
     return {row["name"]: row["result"] for row in step["rows"]}
 
@@ -62,10 +68,13 @@ def test_a_step_that_overruns_is_killed_with_its_sites_and_keeps_its_rows(check,
     assert steps["slow"]["logs"]["output"] == ["waiting for the GPU"]
     assert results_of(steps["next"]) == {"the step": "not_measured"}
     assert "no time is left" in steps["next"]["rows"][0]["evidence"]
-    site = steps["slow"]["rows"][0]["figures"]["site"]
-    sites = [process for process in psutil.process_iter() if process.pid == site]
-    _, alive = psutil.wait_procs(sites, timeout=5)
-    assert all(process.status() == psutil.STATUS_ZOMBIE for process in alive)
+    assert has_site_ended(steps["slow"])
+
+
+@pytest.mark.slow
+def test_a_step_that_crashes_leaves_no_site_on_the_gpu(check, tmp_path):
+    script = STUBBORN.replace("time.sleep(600)", "time.sleep(2); signal.raise_signal(signal.SIGKILL)")
+    assert has_site_ended(run_scripts(check, tmp_path, {"broken": script})["broken"])
 
 
 @pytest.mark.parametrize("script", ["", "record.add('it', Result.PASSED); signal.raise_signal(signal.SIGKILL)"])
