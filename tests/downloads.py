@@ -48,8 +48,7 @@ def fetch_for_quick_tier() -> None:
 def fetch_for_system_tier() -> None:
     """Tests of downloads and installations use the network all the same."""
     llama_cpp_programs.program()
-    for engine in installation.REAL_ENGINES:
-        installation.program(engine)
+    installation.program("vllm")  # SGLang takes minutes too, and most runs of CI have no test with it
     provide("age", "age")
     provide("age-keygen", "age")
     provide("promtool", "prometheus")

@@ -22,7 +22,7 @@ def run_ci(runs: PytestRuns, files: Sequence[RecordedFile], changed_paths: Colle
     end_at = began_at + seconds - CLEAN_UP_S
     promised = select_promised(files)
     recorded_s = estimate_seconds(promised, CLUSTERS)
-    print(f"{len(promised)} files test the compliance promises and the upgrade from the last release.")
+    print(f"{len(promised)} files test the compliance promises, the upgrade from the last release and the real vLLM.")
     promised_runs = runs
     if seconds < WHOLE_FILES_ROOM * recorded_s:
         promised_runs = replace(runs, options=(*runs.options, "--promised"))

@@ -9,6 +9,8 @@ import pytest
 from tests.runner.tiers import TESTS, RecordedFile
 
 UPGRADE = "process/upgrades/test_last_release_process.py"
+REAL_VLLM = "process/language/test_contract_vllm_process.py"
+WHOLE_FILES = (UPGRADE, REAL_VLLM)
 
 
 def read_compliance_tests() -> set[str]:
@@ -24,7 +26,7 @@ def read_compliance_tests() -> set[str]:
 def select_promised(files: Iterable[RecordedFile]) -> list[RecordedFile]:
     """Return the files that have such tests."""
     cited = {test.partition("::")[0] for test in read_compliance_tests()}
-    return [file for file in files if file.name == UPGRADE or PurePath(file.name).name in cited]
+    return [file for file in files if file.name in WHOLE_FILES or PurePath(file.name).name in cited]
 
 
 def select_up_to_promised(items: Sequence[pytest.Item]) -> list[pytest.Item]:
@@ -32,6 +34,6 @@ def select_up_to_promised(items: Sequence[pytest.Item]) -> list[pytest.Item]:
     cited = read_compliance_tests()
     last_positions = {}
     for position, item in enumerate(items):
-        if item.path.match(UPGRADE) or f"{item.path.name}::{item.originalname}" in cited:
+        if any(map(item.path.match, WHOLE_FILES)) or f"{item.path.name}::{item.originalname}" in cited:
             last_positions[item.path] = position
     return [item for position, item in enumerate(items) if position <= last_positions.get(item.path, -1)]

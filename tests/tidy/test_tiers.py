@@ -6,7 +6,7 @@ import pytest
 
 from tests.runner import tiers
 from tests.runner.marks import check_promises_always_run, select_quick
-from tests.runner.promises import UPGRADE, read_compliance_tests, select_promised
+from tests.runner.promises import REAL_VLLM, UPGRADE, read_compliance_tests, select_promised
 from tests.runner.tiers import TESTS, RecordedFile, read_files, read_table, select_tier, starts_sites, write_files
 
 FILES = read_files()
@@ -57,9 +57,9 @@ def test_a_test_that_needs_root_is_left_to_the_system_tier_only_if_that_has_its_
         select_quick([plain, as_root], [RecordedFile(name, "quick", 1, 1)])
 
 
-def test_ci_always_has_the_files_of_the_compliance_promises_and_an_upgrade():
+def test_ci_always_has_the_files_of_the_compliance_promises_an_upgrade_and_vllm():
     promised = {file.name for file in select_promised(FILES)}
-    assert UPGRADE in promised
+    assert {UPGRADE, REAL_VLLM} <= promised
     assert {test.partition("::")[0] for test in read_compliance_tests()} <= {(TESTS / name).name for name in promised}
 
 
