@@ -1,5 +1,6 @@
 """Requests that crash their engine, at two sites that both serve the model. The stand-in restarts within a second."""
 
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,6 +10,7 @@ import pytest
 from daemon_cluster import that_met, wait_for
 from engine_sites import give_gpu
 
+from tests.stand_in_cuda import atoll_for_cuda, build_cuda
 from tests.stand_in_engine import POISON, install_stand_in
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -81,3 +83,25 @@ def test_an_application_that_keeps_crashing_engines_is_paused_and_named(sites):
     assert (ask(sites[0], "bank").status_code, count_ends(sites)) == (200, ends)
     named = "the application ~shop keeps crashing the engine of parrot:1"
     wait_for(lambda: named in sites[0].cli("status", "--json", ok=False).stdout, 60, of=sites)
+
+
+def test_the_culprit_does_not_reach_a_second_copy_at_the_same_site(tmp_path):
+    def settings(site):
+        section = f'program = "{install_stand_in(site.folder / "engine", "vllm")}"\nrequests = 4'
+        give_gpu(site, f'[engines.vllm]\n{section}\nvariables = ["STAND_IN_TOKEN_S=0.1"]')
+        # Only a site that can read its GPUs' memory adds copies.
+        variables = f"LD_LIBRARY_PATH={build_cuda(site.folder, mib=24_000)}", "CUDA_VISIBLE_DEVICES=GPU-0,GPU-1"
+        site.program = ("env", *variables, *atoll_for_cuda())
+
+    def find_gpus():
+        answers = threads.map(lambda _: ask(rack, "bank", max_tokens=30), range(32))
+        return {re.search(r"gpus=\S+", answer.text)[0] for answer in answers}
+
+    with that_met({"rack": "DE"}, settings) as (rack,), ThreadPoolExecutor(16) as threads:
+        rack.cli("model", "push", str(parrots.write_folder(tmp_path)), "--name", "parrot", "--engine", "vllm")
+        wait_for(lambda: len(find_gpus()) == 2, 120, of=[rack])
+        others = [threads.submit(ask, rack, "bank", max_tokens=30) for _ in range(4)]
+        time.sleep(1)  # each takes three seconds
+        culprit = ask(rack, "shop", POISON, top_k=3)
+        assert [answer.result().status_code for answer in others] == [200] * len(others)
+        assert (culprit.json()["error"]["code"], count_ends([rack])) == (CRASHED, 1)

@@ -126,12 +126,17 @@ class ServingEngine:
         key = work.ring.key
         # A new worker gets the adapters one by one, while the gateway already sends their requests.
         until = time.monotonic() + ADAPTER_S_MAX
-        self.gate.enter(
-            work,
-            followed,
-            partial(self._keep_alive, work, request),
-            lambda: key == self._message.key or self.adapters.is_ready(key) or time.monotonic() > until,
-        )
+        # A site ends a worker in which nothing runs if it has further copies, and would give them the suspects.
+        work.mark_running(followed.standing is Standing.SUSPECT)
+        try:
+            self.gate.enter(
+                work,
+                followed,
+                partial(self._keep_alive, work, request),
+                lambda: key == self._message.key or self.adapters.is_ready(key) or time.monotonic() > until,
+            )
+        finally:
+            work.mark_running(False)
         is_trial = followed.standing is Standing.SUSPECT
         with ExitStack() as ending:
             ending.callback(self.gate.leave)
