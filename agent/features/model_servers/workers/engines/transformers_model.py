@@ -62,8 +62,8 @@ def _find_media(request: Mapping[str, Any]) -> str:
     """Return the type of the first part that is an image, a sound or a video."""
     messages = request.get("messages")
     for message in messages if isinstance(messages, list) else ():
-        match message:
-            case {"content": list(parts)}:
-                if kinds := [part["type"] for part in parts if isinstance(part, dict) and part.get("type") in _MEDIA]:
-                    return str(kinds[0])
+        parts = message.get("content") if isinstance(message, dict) else None
+        for part in parts if isinstance(parts, list) else ():
+            if isinstance(part, dict) and part.get("type") in _MEDIA:
+                return str(part["type"])
     return ""
