@@ -130,5 +130,6 @@ def add_kernels():
     for name, kernel in globals().items():
         if name.startswith("cpu_") or name.endswith("_cpu"):
             setattr(_cpu_ops, name, kernel)
+    torch.ops._C.gelu_new = None  # GPT-2 looks it up, and then computes with PyTorch
     torch.ops._C.init_cpu_memory_env = lambda _nodes: None
     torch.ops._C.compute_slot_mapping_kernel_impl = slots_of_an_encoder

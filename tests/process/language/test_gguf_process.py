@@ -222,7 +222,7 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(sites: list[
         for server in servers.values():
             server.resume()
         status, _, text = asked.result()
-    assert (status, "ended its process" in text) == (500, True), text
+    assert (status, "has crashed the model's engine" in text) == (400, True), text
     assert expected in ask(chosen, "phi")[2]
     for site, server in servers.items():
         assert (server_of(site, "phi:1") == server) == (site is not chosen)

@@ -3,6 +3,7 @@
 import json
 import re
 
+import httpx
 import openai
 import pytest
 import torch
@@ -29,7 +30,7 @@ def reference(tmp_path_factory):
 
     answers = {"smol": answer()}
     torch.manual_seed(0)
-    model = get_peft_model(model, LoraConfig(r=8, lora_alpha=32, task_type="CAUSAL_LM", target_modules=["v_proj"]))
+    model = get_peft_model(model, LoraConfig(r=8, lora_alpha=32, task_type="CAUSAL_LM"))
     wanted = tokenizer("Ahoy, that be Paris, matey!", return_tensors="pt")["input_ids"]
     text, labels = torch.cat([prompt, wanted], 1), torch.cat([torch.full_like(prompt, -100), wanted], 1)
     optimizer = torch.optim.Adam([weights for weights in model.parameters() if weights.requires_grad], 3e-3)
@@ -64,15 +65,16 @@ def test_an_application_chats_with_a_model_and_its_adapter_through_a_second_site
         def count_usage():
             report = json.loads(shop.cli("usage", "--since", "yesterday", "--json", ok=False).stdout)
             rows = [row for row in report["rows"] if row["application"] == "kiosk"]
-            return [sum(row[name] for row in rows) for name in ("requests", "prompt_tokens", "answer_tokens")]
+            return [sum(int(row[name]) for row in rows) for name in ("requests", "prompt_tokens", "answer_tokens")]
 
-        wait_for(lambda: count_usage() == [4, 4 * prompt_tokens, 4 * TOKENS], 90, of=[shop])
+        wait_for(lambda: count_usage()[0] == 4, 90, of=[shop])
+        assert count_usage() == [4, 4 * prompt_tokens, 4 * TOKENS]
         assert re.search(r"8,19[12] tokens", shop.cli("model", "status", "smol").stdout)
 
 
 def test_vllm_serves_an_architecture_that_takes_no_adapters():
     with rack_and_shop("vllm") as (rack, _):
         push(rack, "hf:distilbert/distilgpt2", "gpt", "--engine", "vllm")
-        with openai.OpenAI(base_url=f"http://{rack.http}/v1", api_key="none", max_retries=0) as client:
-            answer = client.completions.create(model="gpt", prompt="The United States of", max_tokens=1, temperature=0)
-        assert answer.choices[0].text == " America"
+        request = {"model": "gpt", "prompt": "The United States of", "max_tokens": 1, "temperature": 0}
+        answer = httpx.post(f"http://{rack.http}/v1/completions", json=request, timeout=START_S, trust_env=False)
+        assert answer.json()["choices"][0]["text"] == " America"

@@ -333,6 +333,9 @@ class ServerRequests:
         self, attempt: Attempt, path: str, content: dict[str, Any], *, unless: Collection[int] = ()
     ) -> bool:
         """As ``_ask``, for a stream whose client has not asked for the usage."""
+        if not self._is_upstream and attempt.software in READ_SALTS:  # these report it only if they are asked
+            reading = AnswerReading(hides_usage=True, hides_null_usage=True)
+            return self._ask(attempt, path, ask_for_usage(content), unless=unless, reading=reading)
         usage = self._stream_usage(attempt.server, path)
         has_asked = usage.needs_asking
         if not usage.is_known and self._is_upstream and attempt.work.ring.turn.cache_salt != NO_SALT:

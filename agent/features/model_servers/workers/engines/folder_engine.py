@@ -45,8 +45,8 @@ class FolderEngine(Engine):
                 "the catalog does not name all files of the model", mend="push it again, under a new version"
             )
         # By their paths, because the engine's child processes get no descriptors.
-        self._weights = [Path(f"/proc/self/fd/{descriptor}").resolve() for descriptor in weights]
-        for file, path in zip(description.weights, self._weights, strict=True):
+        self.weight_files = [Path(f"/proc/self/fd/{descriptor}").resolve() for descriptor in weights]
+        for file, path in zip(description.weights, self.weight_files, strict=True):
             (self.model_folder / file).parent.mkdir(exist_ok=True)
             (self.model_folder / file).symlink_to(path)
 
@@ -78,7 +78,7 @@ class FolderEngine(Engine):
             "socket": str(folder / SOCKET),
             "port": self.port,
             "cache": settings.cache_folder,
-            "read": [str(self._files), *map(str, self._weights), *settings.device.paths],
+            "read": [str(self._files), *map(str, self.weight_files), *settings.device.paths],
             "devices": settings.device.devices,
             "gpus": settings.gpus,
             "memory_bytes": settings.memory_bytes,

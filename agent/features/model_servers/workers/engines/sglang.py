@@ -2,7 +2,7 @@
 
 import math
 import secrets
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import MappingProxyType
@@ -11,9 +11,11 @@ from typing import Any, Final
 import orjson
 
 from agent.drivers.hardware.gpu_memory import GpuMemory, read_gpu_memory
+from agent.drivers.model_files.safetensors_files import read_header
 from agent.features.language.logic.answer_reading import read_count
+from agent.features.language.logic.requested_tools import offer_only_named_tool
 from agent.features.language.logic.server_errors import ServerError
-from agent.features.model_servers.drivers.model_archive import ADAPTER_CONFIG
+from agent.features.model_servers.drivers.model_archive import ADAPTER_CONFIG, ADAPTER_WEIGHTS
 from agent.features.model_servers.drivers.model_server_client import ModelServer, Software
 from agent.features.model_servers.logic.engine_options import list_flags
 from agent.features.model_servers.logic.lora_checks import MERGE
@@ -38,6 +40,8 @@ SHARING_CHUNK_TOKENS: Final = 2048
 """On a GPU that it shares, it reads prompts in steps as short as on the smallest GPUs, to keep activations small."""
 IGNORED_BY_SGLANG: Final = ("use_rslora", "rank_pattern", "alpha_pattern")
 """It scales every module by ``lora_alpha / r``, whatever these say."""
+STACKED_ONTO: Final = {"k_proj": "q_proj", "v_proj": "q_proj", "up_proj": "gate_proj", "kv_a_proj_with_mqa": "q_a_proj"}
+"""It joins these matrices, and silently skips an adapter's change of the first if there is none of the second."""
 
 
 class Sglang(GpuEngine):
@@ -135,6 +139,7 @@ class Sglang(GpuEngine):
         """As ``Engine.prepare``."""
         if ends_with_answer(request):
             _spell_last_answer(request)
+        offer_only_named_tool(request)
         super().prepare(request, adapter)
         if "seed" in request and request.get("temperature") != 0 and not self._applies_seed:
             raise UsageError(
@@ -161,6 +166,20 @@ class Sglang(GpuEngine):
                 why=f"it ignores {key}",
                 mend=f"push the base with --engine vllm, or {MERGE}",
             )
+        self._check_stacking(read_header(adapter.folder / ADAPTER_WEIGHTS).tensors)
+
+    def _check_stacking(self, names: Collection[str]) -> None:
+        for module, partner in STACKED_ONTO.items():
+            wanted = (name.replace(f".{module}.", f".{partner}.") for name in names)
+            if any(name not in names for name in wanted) and self._has_module(partner):
+                raise UsageError(
+                    "SGLang would ignore a part of the adapter",
+                    why=f"it applies a change of {module} only beside one of {partner}",
+                    mend=f"train it with both in target_modules, push the base with --engine vllm, or {MERGE}",
+                )
+
+    def _has_module(self, module: str) -> bool:
+        return any(f".{module}." in name for file in self.weight_files for name in read_header(file).tensors)
 
     def load_adapter(self, server: ModelServer, adapter: Adapter) -> None:
         """As ``Engine.load_adapter``."""
@@ -192,6 +211,10 @@ def _spell_last_answer(request: dict[str, Any]) -> None:
         request["messages"][-1].setdefault("reasoning_content", "")  # with this, it keeps the role
     else:
         request["continue_final_message"] = True
+        # Its parser would take the rest of the answer for thoughts, unless the client has begun those.
+        variables = request.get("chat_template_kwargs") or {}
+        if isinstance(variables, dict) and "<think>" not in str(request["messages"][-1]["content"]):
+            request["chat_template_kwargs"] = variables | {"enable_thinking": False, "thinking": False}
 
 
 def find_static_fraction(share: float, memories: Sequence[GpuMemory]) -> float:

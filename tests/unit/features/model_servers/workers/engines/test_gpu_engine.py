@@ -4,7 +4,7 @@ import io
 import json
 import os
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 
 import numpy as np
@@ -155,6 +155,19 @@ def test_sglang_gets_no_adapter_that_it_would_scale_wrongly(config, make, files)
     engine.check_adapter(write_adapter(files, use_rslora=False, rank_pattern={}))
     with pytest.raises(UsageError, match=f"it ignores {next(iter(config))}"):
         engine.check_adapter(write_adapter(files, **config))
+
+
+@pytest.mark.parametrize(
+    ("modules", "is_refused"),
+    [(["v_proj"], True), (["q_proj", "v_proj"], False), (["up_proj"], False), (["gate_up_proj"], False)],
+)
+def test_sglang_gets_no_adapter_that_it_would_partly_ignore(modules, is_refused, make, files):
+    engine, adapter, ones = make("sglang"), write_adapter(files), np.ones((2, 2), np.float32)
+    save_file({f"model.layers.0.{name}_proj.weight": ones for name in ("q", "v", "up")}, engine.weight_files[0])
+    changes = {f"model.layers.0.{module}.lora_B.weight": ones for module in modules}
+    save_file(changes, adapter.folder / "adapter_model.safetensors")
+    with pytest.raises(UsageError, match="v_proj only beside one of q_proj") if is_refused else nullcontext():
+        engine.check_adapter(adapter)
 
 
 def test_an_adapter_that_has_trained_the_vision_tower_is_refused(make, files):
