@@ -112,7 +112,7 @@ def test_the_collected_wheels_fit_the_other_python_and_leave_out_pytorch(checkou
     assert alone.endswith("--no-deps accelerate")
 
 
-@pytest.mark.slow
+@pytest.mark.system  # a real pip, which takes seconds
 def test_offline_the_machines_packages_are_used_and_only_the_others_come_from_the_wheels(checkout):
     extras = 'train = ["torch>=2.9.1"]\nllama = []\ntransformers = []\ntest = []\ndev = []'
     project = f'[project]\ndependencies = ["iso3166", "absent"]\n[project.optional-dependencies]\n{extras}\n'
