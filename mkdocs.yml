@@ -183,6 +183,7 @@ nav:
           - reference/shadow-evaluation.md
           - reference/autoscaling.md
           - reference/engines.md
+          - reference/engine-features.md
           - reference/upstreams.md
           - reference/fallback.md
           - reference/outlier-detection.md

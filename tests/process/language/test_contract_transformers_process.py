@@ -1,0 +1,7 @@
+"""The contract of language models, with the real ``transformers serve``."""
+
+from contract import Contract
+
+
+class TestTransformersServe(Contract):
+    engine = "transformers"
