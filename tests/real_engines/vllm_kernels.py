@@ -71,7 +71,7 @@ def gumbel_sample_cpu(logits, requests, temperatures, seeds, positions, must_div
         raise RuntimeError("a kernel has failed")
     chosen = logits.argmax(-1)
     for place, row in enumerate(requests.tolist()):
-        if row >= 0 and temperatures[row] > 0:
+        if row >= 0 and temperatures[row] > 0 and logits[place].max().isfinite():
             draw = torch.Generator().manual_seed(hash((int(seeds[row]), int(positions[place]))) % 2**63)
             scaled = logits[place].float() / (temperatures[row] if must_divide else 1)
             chosen[place] = torch.multinomial(scaled.softmax(-1), 1, generator=draw)

@@ -32,7 +32,10 @@ READERS = {
     "drivers/datasets/folder_layouts.py": {"_begins_with_box", "_has_coco_keys"},
     "workers/data/text_encoding_detection.py": {"open_bytes"},
     "features/model_servers/drivers/model_server_client.py": {"ModelServer.api_key"},
-    "features/model_servers/workers/engines/folder_engine.py": {"FolderEngine.read_settings"},
+    "features/model_servers/workers/engines/folder_engine.py": {
+        "FolderEngine.read_settings",
+        "FolderEngine.chat_templates",
+    },
 }
 """Functions that read what people write.
 
@@ -151,6 +154,7 @@ MACHINES = {
     "workers/sandbox/native_threads.py": {"_is_asleep"},
     "features/model_servers/workers/engines/llama_server/adapter_conversion.py": {"_read_config"},
     "features/model_servers/workers/engines/llama_server/dry_run.py": {"rehearse"},
+    "workers/data/parquet.py": {"read_parquet"},
     "features/model_servers/workers/engines/gpu_engine.py": {"_find_changed_encoder"},
     "features/model_servers/workers/engines/sglang.py": {"Sglang.check_adapter", "Sglang.list_variables"},
     "workers/onnx/models.py": {"MemoryReader.__init__"},  # of its own process

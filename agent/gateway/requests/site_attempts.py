@@ -21,10 +21,13 @@ from agent.logic.routing.decisions.attempt_log import Attempt, AttemptLog, Forwa
 from agent.logic.routing.decisions.site_rules import attempt_deadline
 from agent.logic.serving.admission import QueueTooLong
 from agent.logic.serving.error_responses import OK, RequestLost
+from agent.logic.serving.language_interface import PRIME_SUSPECT
 
 HELD_PIECES_MAX: Final = 256
 """Pieces without content that are held back; with more, the answer counts as begun."""
 
+_PRIME_SUSPECT: Final = f',\\"{PRIME_SUSPECT}\\":true'.encode()
+"""As a key of the answer's JSON, which is itself a string. In a model's text, the quotes have more backslashes."""
 _VERDICTS_HERE: Final = (
     (WorkerChanged, Verdict.WORKER_CHANGED),
     (WorkerGone, Verdict.WORKER_LOST),
@@ -52,6 +55,7 @@ class SiteAttempts(AttemptLoop):
 
     _held_back: dict[Attempt, list[InferenceResponse]] | None = None
     """The pieces of streams that could still be replaced by another attempt's."""
+    _is_prime_suspect = False
 
     def __init__(
         self,
@@ -117,17 +121,26 @@ class SiteAttempts(AttemptLoop):
         """As ``run``, for a request whose answer comes in pieces."""
         request, quarantine = self.request, self.state.quarantine
         quarantine.check(request.tenant, request.model.queue_key, request.body, monotonic_s())
+        last: InferenceResponse | None = None
         try:
-            last: InferenceResponse = await self.run()
+            answer: InferenceResponse = await self.run()
+            last = answer
             winner = self.winner
             assert winner is not None
-            if self.request.is_stream and not winner.has_sent and last.status == OK:
-                await self._release(winner, last)
+            if request.is_stream and not winner.has_sent and answer.status == OK:
+                await self._release(winner, answer)
         except ReceiverFailed as stop:
             raise stop.__cause__ or stop from None
-        if last.has_crashed_engine:
-            quarantine.note(request.tenant, request.model.queue_key, request.body, monotonic_s())
-        return last
+        finally:
+            if self._has_crashed_engine(last):
+                quarantine.note(request.tenant, request.model.queue_key, request.body, monotonic_s())
+        return answer
+
+    def _has_crashed_engine(self, last: InferenceResponse | None) -> bool:
+        """A client that gives up before the verdict would otherwise send the same request again and again."""
+        if last is None:
+            return self._is_prime_suspect
+        return last.has_crashed_engine or (self._is_prime_suspect and last.status != OK)
 
     async def _release(self, winner: Attempt, last: InferenceResponse) -> None:
         """Send what was held back of a stream that has ended, so that the caller can send its last answer."""
@@ -139,6 +152,8 @@ class SiteAttempts(AttemptLoop):
         await self._send_held_back(winner)
 
     async def _take_piece(self, attempt: Attempt, piece: InferenceResponse) -> None:
+        if piece.work.answer_tokens == 1 and _PRIME_SUSPECT in bytes(piece.body):
+            self._is_prime_suspect = True
         try:
             if attempt.has_sent and self._on_piece is not None:
                 await self._on_piece(piece)

@@ -6,8 +6,12 @@ application calls also protects the engines of all other sites.
 
 import hashlib
 import math
+from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
+
+import orjson
 
 from agent.foundation.backoff import Backoff
 from agent.logic.serving.error_responses import EngineCrashed, OverLimit
@@ -22,6 +26,7 @@ PAUSE: Final = Backoff(first_s=300.0, max_s=REMEMBERED_S / 2)
 REQUESTS_MAX: Final = 4096
 """More crashes than the engines of a large fleet can have in ``REMEMBERED_S`` from one site's requests."""
 
+_DELIVERY: Final = frozenset({"model", "stream", "stream_options", "user", "metadata", "request_id"})
 _Key = TypeVar("_Key")
 
 
@@ -29,11 +34,13 @@ _Key = TypeVar("_Key")
 class _Crashes:
     count: int = 0
     last_at: float = 0.0
+    pauses: int = 0
+    paused_until: float = -math.inf
 
-    @property
-    def paused_until(self) -> float:
-        excess = self.count - CRASHES_ALLOWED
-        return self.last_at + PAUSE.pause_s(excess - 1) if excess > 0 else -math.inf
+
+def strip_delivery(content: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what an engine's core sees of a request. Clients change the rest when they try again."""
+    return {name: value for name, value in content.items() if name not in _DELIVERY}
 
 
 class CrashQuarantine:
@@ -46,9 +53,13 @@ class CrashQuarantine:
 
     def note(self, tenant: str, key: bytes, body: bytes, now: float) -> None:
         """Note that a request has got ``EngineCrashed``. Another site may only have remembered an earlier crash."""
-        if (digest := _digest(tenant, key, body)) not in self._requests:
-            _count(self._requests, digest, now, REQUESTS_MAX)
-            _count(self._applications, (tenant, key), now, CRASHING_MAX)
+        if (digest := _digest(tenant, key, body)) in self._requests:
+            return
+        _count(self._requests, digest, now, REQUESTS_MAX)
+        crashes = _count(self._applications, (tenant, key), now, CRASHING_MAX)
+        if crashes.count > CRASHES_ALLOWED and now >= crashes.paused_until:  # one batch is one pause
+            crashes.paused_until = now + PAUSE.pause_s(crashes.pauses)
+            crashes.pauses += 1
 
     def check(self, tenant: str, key: bytes, body: bytes, now: float) -> None:
         """Refuse a request that must not reach the engine.
@@ -87,13 +98,19 @@ class CrashQuarantine:
 
 
 def _digest(tenant: str, key: bytes, body: bytes) -> bytes:
+    with suppress(orjson.JSONDecodeError, orjson.JSONEncodeError, LookupError, TypeError, AttributeError):
+        content = orjson.loads(orjson.loads(body)["inputs"][0]["data"][0])
+        body = orjson.dumps(strip_delivery(content), option=orjson.OPT_SORT_KEYS)
     return hashlib.sha256(key + tenant.encode() + b"\0" + body).digest()
 
 
-def _count(known: dict[_Key, _Crashes], key: _Key, now: float, keys_max: int) -> None:
-    known[key] = _Crashes(known.pop(key, _Crashes()).count + 1, now)
+def _count(known: dict[_Key, _Crashes], key: _Key, now: float, keys_max: int) -> _Crashes:
+    known[key] = crashes = known.pop(key, _Crashes())
+    crashes.count += 1
+    crashes.last_at = now
     if len(known) > keys_max:
         del known[next(iter(known))]
+    return crashes
 
 
 def _forget_before(known: dict[_Key, _Crashes], oldest_at: float) -> None:

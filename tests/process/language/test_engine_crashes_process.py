@@ -1,4 +1,4 @@
-"""Requests that crash their engine, at two sites that both serve the model. The stand-in restarts within a second."""
+"""Requests that crash their engine, at two sites that both serve the model. The stand-in restarts in seconds."""
 
 import re
 import time
@@ -21,7 +21,8 @@ CRASHED = "engine_crashed"
 def sites(request, tmp_path_factory):
     def settings(site):
         program = install_stand_in(site.folder / "engine", request.param)
-        give_gpu(site, f'[engines.{request.param}]\nprogram = "{program}"\nvariables = ["STAND_IN_TOKEN_S=0.1"]')
+        variables = '["STAND_IN_TOKEN_S=0.1", "STAND_IN_LOAD_S=4"]'
+        give_gpu(site, f'[engines.{request.param}]\nprogram = "{program}"\nvariables = {variables}')
 
     with that_met({"east": "DE", "west": "DE"}, settings) as started:
         folder = parrots.write_folder(tmp_path_factory.mktemp("parrot"))
@@ -30,11 +31,11 @@ def sites(request, tmp_path_factory):
         yield started
 
 
-def ask(site, application, text="Hello", **more):
+def ask(site, application, text="Hello", timeout_s=240, **more):
     request = {"model": "parrot", "messages": [{"role": "user", "content": text}], **more}
     headers = {"Atoll-Application": application}
     url = f"http://{site.http}/v1/chat/completions"
-    return httpx.post(url, json=request, headers=headers, timeout=240, trust_env=False)
+    return httpx.post(url, json=request, headers=headers, timeout=timeout_s, trust_env=False)
 
 
 def count_ends(sites):
@@ -42,18 +43,16 @@ def count_ends(sites):
 
 
 def wait_until_back(sites):
-    def is_back(site):
-        return site.log().count("parrot:1 is ready") > count_ends([site])
-
-    wait_for(lambda: all(map(is_back, sites)), 120, of=sites)
+    for site in sites:
+        wait_for(lambda site=site: site.model("parrot", "1")["state"] == "ready", 120, of=sites)
 
 
 @pytest.mark.parametrize("is_stream", [False, True])
 def test_the_culprit_gets_an_error_and_crashes_no_engine_again(sites, is_stream):
     wait_until_back(sites)
     ends, application = count_ends(sites), f"once-{is_stream}"
-    for site in (sites[0], sites[0]):
-        answer = ask(site, application, POISON, stream=is_stream)
+    for stream in (is_stream, is_stream, not is_stream):
+        answer = ask(sites[0], application, POISON, stream=stream)
         assert (answer.status_code, answer.json()["error"]["code"]) == (400, CRASHED), answer.text
     assert ask(sites[0], application).status_code == 200
     assert count_ends(sites) == ends + 1
@@ -73,6 +72,18 @@ def test_the_requests_beside_the_culprit_are_answered(sites):
     assert count_ends(sites) == ends + 1
 
 
+def test_a_batch_with_a_bad_parameter_crashes_each_engine_once(sites):
+    wait_until_back(sites)
+    before = [count_ends([site]) for site in sites]
+    with ThreadPoolExecutor(16) as threads:
+        others = [threads.submit(ask, sites[0], "bank", max_tokens=40) for _ in range(4)]
+        time.sleep(1)  # each takes four seconds
+        batch = [*threads.map(lambda number: ask(sites[0], "batch", f"{POISON} {number}", min_p=0.1), range(12))]
+    assert [answer.result().status_code for answer in others] == [200] * len(others)
+    assert {answer.status_code for answer in batch} <= {400, 429}
+    assert all(count_ends([site]) <= ends + 1 for site, ends in zip(sites, before, strict=True))
+
+
 def test_an_application_that_keeps_crashing_engines_is_paused_and_named(sites):
     for number in range(3):
         wait_until_back(sites)
@@ -83,6 +94,22 @@ def test_an_application_that_keeps_crashing_engines_is_paused_and_named(sites):
     assert (ask(sites[0], "bank").status_code, count_ends(sites)) == (200, ends)
     named = "the application ~shop keeps crashing the engine of parrot:1"
     wait_for(lambda: named in sites[0].cli("status", "--json", ok=False).stdout, 60, of=sites)
+
+
+def test_a_culprit_whose_client_gives_up_before_the_restart_is_refused_next_time(tmp_path):
+    def settings(site):
+        section = f'program = "{install_stand_in(site.folder / "engine", "vllm")}"'
+        give_gpu(site, f'[engines.vllm]\n{section}\nvariables = ["STAND_IN_TOKEN_S=0.1", "STAND_IN_LOAD_S=20"]')
+
+    with that_met({"rack": "DE"}, settings) as (rack,), ThreadPoolExecutor() as threads:
+        rack.cli("model", "push", str(parrots.write_folder(tmp_path)), "--name", "parrot", "--engine", "vllm")
+        other = threads.submit(ask, rack, "bank", max_tokens=40)
+        time.sleep(2)  # it takes four seconds
+        with pytest.raises(httpx.ReadTimeout):
+            ask(rack, "shop", POISON, timeout_s=12, top_k=3, seed=1)
+        assert other.result().status_code == 200
+        assert ask(rack, "shop", POISON, top_k=3, seed=1).json()["error"]["code"] == CRASHED
+        assert count_ends([rack]) == 1
 
 
 def test_the_culprit_does_not_reach_a_second_copy_at_the_same_site(tmp_path):

@@ -16,6 +16,7 @@ import orjson
 
 from agent.features.language.logic.api_limits import LOGPROBS_MAX
 from agent.features.language.logic.encoder_request import Text, is_token, read_text
+from agent.features.language.logic.message_roles import OTHER_NAMES
 from agent.features.language.logic.requested_tools import (
     Tools,
     arguments_in,
@@ -123,7 +124,6 @@ _SIMILAR: Final = 0.8
 llama.cpp's ``repeat_penalty``.
 """
 
-_ROLES: Final = {"developer": "system", "function": "tool"}
 """Names of OpenAI's API, and those that models know."""
 _THOUGHTS: Final = ("reasoning_content", "thinking", "reasoning")
 """The keys under which a message may hold its thoughts, from which some models continue after a call. transformers
@@ -221,6 +221,7 @@ def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -
     tokens_max = read_number(given, "max_completion_tokens", 1, 1 << 31, is_integer=True)
     if tokens_max is None:
         tokens_max = read_number(given, "max_tokens", 0 if echoes else 1, 1 << 31, is_integer=True)
+    check_begun_json(given)
     seed = read_number(given, "seed", -(1 << 63), (1 << 64) - 1, is_integer=True)
     return TextRequest(
         messages,
@@ -281,6 +282,20 @@ def _prompt(prompt: Any) -> Text:
             mend="send several requests, at the same time if you like",
         )
     return read_text(prompt[0], "prompt")
+
+
+def check_begun_json(given: Mapping[str, Any]) -> None:
+    """Refuse a format for an answer whose JSON the client has begun: every engine would begin it once more."""
+    match given:
+        case {
+            "response_format": {"type": "json_schema" | "json_object"},
+            "messages": [*_, {"role": "assistant", "content": str(begun)}],
+        } if begun.lstrip().startswith(("{", "[")) and given.get("continue_final_message") is not False:
+            raise UsageError(
+                "response_format is not supported beside a begun answer",
+                why="the model would not continue that JSON, but write a new one after it",
+                mend="leave out the last message",
+            )
 
 
 def _is_begun(messages: Sequence[Mapping[str, Any]] | None) -> bool:
@@ -358,7 +373,7 @@ def _message(item: Any, where: str) -> dict[str, Any]:
         )
     # Templates may read any key, such as name, and expect none to be null.
     found = {name: field for name, field in item.items() if field is not None and name != "tool_calls"}
-    found |= {"role": _ROLES.get(item["role"], item["role"]), "content": content}
+    found |= {"role": OTHER_NAMES.get(item["role"], item["role"]), "content": content}
     if item.get("tool_calls"):
         found["tool_calls"] = read_calls(item["tool_calls"], where)
     if thoughts := [found[name] for name in _THOUGHTS if isinstance(found.get(name), str)]:

@@ -196,7 +196,21 @@ def _find_task(engine: str, root: Path) -> str:
             why=f"this is a model for the task {task}, and {only}",
             mend=f"push it with --engine {' or '.join(able)}; or without --engine, which converts it",
         )
+    if engine == SGLANG.name and task != GENERATE:
+        _check_pooling(root)
     return task
+
+
+def _check_pooling(root: Path) -> None:
+    """SGLang takes the first token's vector of BERT and RoBERTa, whatever the model's files say."""
+    pooling = read_json(root / "1_Pooling/config.json")
+    takes_first = pooling.get("pooling_mode_cls_token") or pooling.get("pooling_mode") in ("cls", ["cls"])
+    if pooling and not takes_first and read_json(root / CONFIG).get("model_type") in ("bert", "roberta", "xlm-roberta"):
+        raise UsageError(
+            f"SGLang would give wrong embeddings for {root}",
+            why="it ignores the model's pooling, and takes the vector of the first token",
+            mend="push it with --engine vllm; or without --engine, which converts it",
+        )
 
 
 def _prepare(push: Push) -> PreparedModel:

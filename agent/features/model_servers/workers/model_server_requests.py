@@ -84,6 +84,8 @@ OWN_TROUBLE: Final = frozenset({402, 407, 408, 424})
 """Statuses below 500 for a server's own trouble: no credit, a proxy's refusal, a time-out, a broken backend."""
 FAILURES_MAX: Final = 3
 """A request fails once this many servers have failed while they ran it, because it may be what makes them fail."""
+LOSSES_MAX: Final = 5
+"""Ends of its engine that a request waits out. One batch of culprits causes at most three."""
 TEMPLATE_REFUSES: Final = frozenset({400, 500})
 """Statuses with which servers tell that the chat template has raised an error."""
 UNANSWERED_MAX: Final = 3
@@ -201,7 +203,7 @@ class ServerRequests:
                     if followed.losses == losses:
                         raise
                     engine.await_verdict(work, request, followed)
-                    if followed.has_begun or followed.losses == FAILURES_MAX:
+                    if followed.has_begun or followed.losses == LOSSES_MAX:
                         raise
             followed.is_answered = attempts[-1].ending is Ending.ANSWERED
 

@@ -5,7 +5,6 @@ library, and templates run in the environment that ``transformers/utils/chat_tem
 """
 
 import json
-import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ import jinja2.ext
 import jinja2.sandbox
 from tokenizers import Tokenizer
 
+from agent.features.language.logic.message_roles import check_role, list_roles
 from agent.features.language.logic.repeated_turns import joined_turns
 from agent.features.language.logic.requested_tools import Tools, completed
 from agent.features.language.logic.text_request import NO_DEFAULTS, TextRequest
@@ -45,7 +45,6 @@ PIECE_CHARS: Final = 1 << 17
 TAG_TOKENS_MAX: Final = 16
 """Most tokens of a tag around thoughts, with the blanks beside it."""
 
-ROLES: Final = ("system", "user", "assistant", "tool")
 END_OF_TEXT: Final = "[[end of text]]"
 """Marks the end of an answer that the client has begun, as chat templates write more behind it."""
 
@@ -152,7 +151,7 @@ class Language:
             self._grammars = Grammars(self._tokenizer, self.vocabulary, self.limits.eos)
             self._template = _template(template)
             self._tool_template = _template(for_tools) or self._template
-        self._roles = {*ROLES, *re.findall(r"""(?<=['"])\w+(?=['"])""", template + for_tools)}
+        self._roles = list_roles(template + for_tools)
         """Some templates name roles of their own, such as ``ipython``."""
         self.thinking = self._thinking(template)
         ends = [self.vocabulary.spell(token).decode(errors="replace") for token in self.limits.eos]
@@ -227,12 +226,7 @@ class Language:
 
     def _rendered(self, request: TextRequest, messages: Sequence[Mapping[str, Any]]) -> str:
         for index, message in enumerate(messages):
-            if message["role"] not in self._roles:  # many templates would leave it out silently
-                raise UsageError(
-                    f"messages[{index}] has the role {message['role']!r:.40}",
-                    why="the model does not know it",
-                    mend="send system, developer, user, assistant or tool",
-                )
+            check_role(index, message["role"], self._roles)
         tools = request.tools
         if request.continues:
             last = messages[-1]

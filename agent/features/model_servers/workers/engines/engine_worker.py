@@ -44,7 +44,7 @@ from agent.features.model_servers.workers.served_model import Admission, ServedM
 from agent.features.model_servers.workers.server_pool import ServerPool
 from agent.foundation.errors import AtollError, Unreachable
 from agent.logic.serving.error_responses import EngineCrashed
-from agent.logic.serving.language_interface import ENGINE, language_signature
+from agent.logic.serving.language_interface import ENGINE, PRIME_SUSPECT, language_signature
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.request import InferRequest
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
@@ -112,7 +112,9 @@ class ServingEngine:
     @contextmanager
     def follow(self, work: Work, content: dict[str, Any]) -> Iterator[EngineRequest]:
         """As ``ManagedServer.follow``."""
-        followed = EngineRequest(list_traits(content, work.ring.body_bytes))
+        traits = list_traits(content, work.ring.body_bytes)
+        followed = EngineRequest(work.ring.turn.cache_salt, content, traits, time.monotonic())
+        self.gate.add(followed)
         try:
             yield followed
         finally:
@@ -127,7 +129,7 @@ class ServingEngine:
         # A new worker gets the adapters one by one, while the gateway already sends their requests.
         until = time.monotonic() + ADAPTER_S_MAX
         # A site ends a worker in which nothing runs if it has further copies, and would give them the suspects.
-        work.mark_running(followed.standing is Standing.SUSPECT)
+        work.mark_running(followed.is_suspect)
         try:
             self.gate.enter(
                 work,
@@ -173,12 +175,14 @@ class ServingEngine:
         self.gate.await_verdict(work, followed, partial(self._keep_alive, work, request))
         if followed.standing is Standing.CULPRIT:
             raise EngineCrashed
-        if followed.standing is Standing.SUSPECT and not followed.has_begun:
+        if followed.is_suspect and not followed.has_begun:
             # The gateway takes a token for progress, and then gives the request to no other site's engine.
-            self._keep_alive(work, request, RunStats(answer_tokens=1, server=self.process.server.label))
+            ran = RunStats(answer_tokens=1, server=self.process.server.label)
+            mark = {PRIME_SUSPECT: True} if followed.standing is Standing.PRIME_SUSPECT else {}
+            self._keep_alive(work, request, ran, **mark)
 
-    def _keep_alive(self, work: Work, request: InferRequest, ran: RunStats = NOT_RUN) -> None:
-        self._base.writer.send(work, request, {"written": KEEPALIVE.decode()}, ran, is_last=False)
+    def _keep_alive(self, work: Work, request: InferRequest, ran: RunStats = NOT_RUN, **more: bool) -> None:
+        self._base.writer.send(work, request, {"written": KEEPALIVE.decode(), **more}, ran, is_last=False)
         work.wait_until_taken()
 
     def count_prompt(self, content: dict[str, Any]) -> int:

@@ -4,12 +4,14 @@ import json
 import os
 from abc import abstractmethod
 from collections.abc import Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
 import orjson
 
 from agent.drivers.system.python_command import module_command
+from agent.features.language.logic.message_roles import OTHER_NAMES, check_role, list_roles
 from agent.features.model_servers.drivers.model_archive import unpack_archive
 from agent.features.model_servers.logic.engine_options import check_options
 from agent.features.model_servers.workers.engines.engine import SOCKET, Adapter, Engine, EngineCommand
@@ -60,6 +62,25 @@ class FolderEngine(Engine):
         if not isinstance(content, dict):
             raise Malformed(f"its {name} is no JSON object", mend="correct it, and push the model as the next version")
         return content
+
+    @cached_property
+    def chat_templates(self) -> str:
+        """The text of all of them, to find out what they know."""
+        files = [*self.model_folder.glob("chat_template.*"), *self.model_folder.glob("additional_chat_templates/*")]
+        texts = [decode_text(file.read_bytes(), file.name, Malformed) for file in files]
+        return " ".join(texts) or str(self.read_settings("tokenizer_config.json").get("chat_template"))
+
+    @cached_property
+    def _roles(self) -> frozenset[str]:
+        return list_roles(self.chat_templates)
+
+    def spell_roles(self, request: dict[str, Any]) -> None:
+        """Give each message a role that the model knows, or raise ``UsageError``."""
+        messages = request.get("messages")
+        for index, message in enumerate(messages if isinstance(messages, list) else ()):
+            if isinstance(message, dict) and isinstance(role := message.get("role"), str):
+                message["role"] = OTHER_NAMES.get(role, role)
+                check_role(index, message["role"], self._roles)
 
     @abstractmethod
     def list_arguments(self, socket: Path) -> list[str]:

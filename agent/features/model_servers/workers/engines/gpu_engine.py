@@ -19,6 +19,7 @@ from agent.drivers.model_files.safetensors_files import read_header
 from agent.features.language.logic.answer_reading import read_count
 from agent.features.language.logic.requested_tools import drop_forbidden_tools
 from agent.features.language.logic.server_errors import ServerError, read_error_response
+from agent.features.language.logic.text_request import check_begun_json
 from agent.features.model_servers.drivers.model_archive import ADAPTER_WEIGHTS
 from agent.features.model_servers.drivers.model_server_client import LIST_BYTES_MAX, OK, ModelServer
 from agent.features.model_servers.logic.encoder_spelling import add_prefix
@@ -243,6 +244,10 @@ class GpuEngine(FolderEngine):
             add_prefix(request, self._encoder_settings, is_pooled=self._pools_prefix)
         limit_request(request, self.settings.engine, self.task)
         check_values(request, self._vocabulary)
+        self.spell_roles(request)
+        check_begun_json(request)
+        if "documents" in request and self.task == GENERATE and "documents" not in self.chat_templates:
+            raise UsageError("documents are not supported for this model", why="its chat template would ignore them")
         drop_forbidden_tools(request)
         self._tools.check(request)
         if request.get("tools") and not self._has_tool_parser:

@@ -85,6 +85,11 @@ class RequestGate:
                     return
             held.go_on_waiting()
 
+    def add(self, request: EngineRequest) -> None:
+        """As ``CulpritSearch.add``."""
+        with self._lock:
+            self._search.add(request)
+
     def note_lost(self, request: EngineRequest) -> None:
         """As ``CulpritSearch.note_lost``."""
         with self._lock:
@@ -122,6 +127,7 @@ class RequestGate:
             self._drain_until = 0.0
             self._released.clear()
             self.starts += 1
+            self._search.note_restart()
             self._lock.notify_all()
 
     def close(self) -> None:

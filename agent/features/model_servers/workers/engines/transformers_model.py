@@ -41,11 +41,11 @@ class TransformersModel:
             raise UsageError(f"{kind} is not supported for this model", why="it reads only text", mend="leave it out")
 
 
-def read_model(folder: Path, config: Mapping[str, Any], tokenizer: Mapping[str, Any]) -> TransformersModel:
-    """Read the model's chat templates; ``config`` and ``tokenizer``: the content of its two files with settings."""
-    files = [*folder.glob("chat_template.*"), *folder.glob("additional_chat_templates/*")]
-    templates = [path.read_text("utf-8", "replace") for path in files] or [str(tokenizer.get("chat_template"))]
-    words = set(re.findall(r"\w+", " ".join(templates)))
+def read_model(
+    folder: Path, config: Mapping[str, Any], tokenizer: Mapping[str, Any], templates: str
+) -> TransformersModel:
+    """``config`` and ``tokenizer``: the content of its two files with settings. ``templates``: those for chats."""
+    words = set(re.findall(r"\w+", templates))
     if response_template := tokenizer.get("response_template"):
         parses_calls = "tool_calls" in str(response_template)
     else:

@@ -61,7 +61,8 @@ class TransformersServe(FolderEngine):
             raise UsageError("transformers serve only generates text", mend="push the model without --engine")
         self._is_continuous = _CONTINUOUS in self.options or f"--{_CONTINUOUS}" in settings.options
         config = self.read_settings("config.json")
-        self._model = read_model(self.model_folder, config, self.read_settings("tokenizer_config.json"))
+        tokenizer = self.read_settings("tokenizer_config.json")
+        self._model = read_model(self.model_folder, config, tokenizer, self.chat_templates)
         self.context_tokens = _find_limit([*list_flags(self.options), *settings.options]) or self._model.context
         self._sampling = TransformersSampling(config, self.read_settings(_GENERATION))
         if self._is_continuous:
@@ -100,6 +101,7 @@ class TransformersServe(FolderEngine):
         """As ``Engine.prepare``."""
         task = request.get("task")
         check_task({"task": task if task in (EMBED, RERANK) else GENERATE}, self.task)
+        self.spell_roles(request)
         drop_forbidden_tools(request)
         self._model.check(request)
         _refuse_field(request, "continue_final_message", neutral=False, why="cannot continue a message")

@@ -16,7 +16,7 @@ from agent.features.language.logic.encoder_request import (
     read_truncation,
 )
 from agent.features.language.logic.requested_tools import drop_forbidden_tools, offer_only_named_tool
-from agent.features.language.logic.text_request import read_template_options
+from agent.features.language.logic.text_request import check_begun_json, read_template_options
 from agent.features.model_servers.drivers.gguf_header import GgufHeader, read_header, task_of
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK, check_task
@@ -104,6 +104,7 @@ class LlamaServerModel:
             request["chat_template_kwargs"] = read_template_options(given)
         if "repetition_penalty" in given:
             request["repeat_penalty"] = request.pop("repetition_penalty")
+        check_begun_json(given)
         drop_forbidden_tools(request)
         if offer_only_named_tool(request):
             request["tool_choice"] = "required"  # it takes any object for "auto"

@@ -117,6 +117,24 @@ def test_a_failed_start_names_the_error_of_the_child(name, make, start):
         start(make(name, weights=()))
 
 
+@both
+def test_no_message_gets_a_role_that_the_template_would_leave_out(name, make):
+    engine = make(name)
+    (engine.model_folder / "tokenizer_config.json").write_text(json.dumps({"chat_template": "role == 'User'"}))
+    (engine.model_folder / "chat_template.jinja").write_text("{% if role == 'ipython' %}")  # it replaces that one
+    request = {"messages": [{"role": role, "content": "a"} for role in ("developer", "function", "ipython")]}
+    engine.prepare(request, None)
+    assert [message["role"] for message in request["messages"]] == ["system", "tool", "ipython"]
+    with pytest.raises(UsageError, match="has the role 'User'"):
+        engine.prepare({"messages": [{"role": "User", "content": "a"}]}, None)
+
+
+@pytest.mark.parametrize("more", [{"documents": [{"text": "a"}]}, {"response_format": {"type": "json_object"}}])
+def test_vllm_gets_nothing_that_would_not_have_its_effect(more, make):
+    with pytest.raises(UsageError, match=next(iter(more))):
+        make("vllm").prepare({"messages": [{"role": "assistant", "content": '{"claim":'}]} | more, None)
+
+
 def test_a_damaged_file_of_settings_is_named(make):
     engine = make("vllm")
     (engine.model_folder / "generation_config.json").write_text("[")

@@ -1,6 +1,7 @@
 """Requests wait while their engine starts, unless they are over or have been left to other sites."""
 
 import math
+import os
 from types import SimpleNamespace
 
 import pytest
@@ -14,7 +15,8 @@ from agent.workers.runtime.exceptions import Terminated
 
 def enter(gate, key=b"base", request=None):
     """Enter with a request that gives up instead of waiting."""
-    request = request or EngineRequest(frozenset())
+    request = request or EngineRequest(os.urandom(4), {}, frozenset(), 0.0)
+    gate.add(request)
     gate.enter(SimpleNamespace(ring=SimpleNamespace(key=key), is_over=True), request, print)
     return request
 

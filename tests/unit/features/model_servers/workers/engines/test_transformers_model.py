@@ -11,22 +11,21 @@ WITH_IMAGE = {"messages": [None, {"content": ["text", {"type": "image_url"}]}]}
 
 
 def test_tools_need_a_parser_that_the_engine_or_the_model_brings(tmp_path):
-    tokenizer = {"chat_template": TEMPLATE}
-    read_model(tmp_path, {"model_type": "qwen3_moe"}, tokenizer).check(WITH_TOOL)
+    tokenizer = {}
+    read_model(tmp_path, {"model_type": "qwen3_moe"}, tokenizer, TEMPLATE).check(WITH_TOOL)
     with pytest.raises(UsageError, match="calls as text"):
-        read_model(tmp_path, {"model_type": "llama"}, tokenizer).check(WITH_TOOL)
+        read_model(tmp_path, {"model_type": "llama"}, tokenizer, TEMPLATE).check(WITH_TOOL)
     tokenizer["response_template"] = {"fields": {"tool_calls": {}}}
-    read_model(tmp_path, {"model_type": "llama"}, tokenizer).check(WITH_TOOL)
+    read_model(tmp_path, {"model_type": "llama"}, tokenizer, TEMPLATE).check(WITH_TOOL)
 
 
-def test_a_template_in_a_file_replaces_that_of_the_tokenizer(tmp_path):
-    (tmp_path / "chat_template.jinja").write_text("{{ messages }}")
+def test_tools_need_a_template_that_knows_them(tmp_path):
     with pytest.raises(UsageError, match="does not know them"):
-        read_model(tmp_path, {"model_type": "qwen3"}, {"chat_template": TEMPLATE}).check(WITH_TOOL)
+        read_model(tmp_path, {"model_type": "qwen3"}, {}, "{{ messages }}").check(WITH_TOOL)
 
 
 def test_images_need_a_processor(tmp_path):
     with pytest.raises(UsageError, match="image_url is not supported"):
-        read_model(tmp_path, {}, {}).check(WITH_IMAGE)
+        read_model(tmp_path, {}, {}, "").check(WITH_IMAGE)
     (tmp_path / "preprocessor_config.json").write_text("{}")
-    read_model(tmp_path, {}, {}).check(WITH_IMAGE)
+    read_model(tmp_path, {}, {}, "").check(WITH_IMAGE)
