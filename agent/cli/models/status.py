@@ -86,10 +86,15 @@ def _site_rows(model: ListedVersion, found: DownloadList) -> list[SiteRow]:
     key = model.name, model.version
     downloads = {row.site: row for row in found.downloads if (row.name, row.version) == key}
     states = dict.fromkeys(downloads, ("fetching", ""))
-    # Gossip says nothing of a model that waits for its server.
+    # Gossip says nothing of a model that waits for its server, or still calls it ready.
     unserved = [row for row in found.unserved if (row.name, row.version) == key]
-    states |= {row.site: ("loading", row.reason) for row in unserved}
-    states |= {site.name: (site.state, site.reason) for site in model.sites}
+    waiting = {row.site: ("loading", row.reason) for row in unserved}
+    states |= waiting
+    states |= {
+        site.name: (site.state, site.reason)
+        for site in model.sites
+        if site.state != "ready" or site.name not in waiting
+    }
     for site, stuck in downloads.items():
         state, reason = states[site]
         if state in ("fetching", "refused") and stuck.bytes_per_s:

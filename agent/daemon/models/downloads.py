@@ -46,8 +46,16 @@ QUIET_S = 30.0
 class Downloads:
     """Answers for this site, and collects the answers of the others."""
 
-    def __init__(self, site: Site, blobs: BlobStore, questions: SiteQuestions, upload_limit: Callable[[], int]) -> None:
-        """``upload_limit`` returns the present value of ``serving.blob_bytes_per_s``."""
+    def __init__(
+        self,
+        site: Site,
+        blobs: BlobStore,
+        questions: SiteQuestions,
+        upload_limit: Callable[[], int],
+        why_waiting: Callable[[bytes], str],
+    ) -> None:
+        """``upload_limit`` returns the present ``serving.blob_bytes_per_s``; ``why_waiting`` is that of ``Workers``."""
+        self._why_waiting = why_waiting
         self._upload_limit = upload_limit
         self._site = site
         self._blobs = blobs
@@ -65,9 +73,11 @@ class Downloads:
             row = self._begin_row(release.kind, release.name, release.version, build.bytes, waits=waits)
             rows.append(await measure_download(row, self._blobs, [build.manifest]))
         unserved = [
-            UnservedModel(name=item.version.name, version=item.version.version, reason=item.reason)
-            for item in site.site_models.items.values()
-            if item.is_delayed and (item.version.kind.needs_upstream or item.version.kind.engine)
+            UnservedModel(name=item.version.name, version=item.version.version, reason=reason)
+            for key, item in site.site_models.items.items()
+            if item.version.kind.needs_upstream or item.version.kind.engine
+            # A model stays ready while its requests wait here for its engine.
+            if (reason := item.reason if item.is_delayed else self._why_waiting(key))
         ]
         return SiteDownloads(
             downloads=rows,

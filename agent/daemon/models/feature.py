@@ -108,7 +108,9 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     publishing = AdminPublishing(site, core.blobs, core.mesh, inference.workers, core.holdings)
     requests = ClusterModelRequests(site, core.questions, inference.model_requests, core.lifecycle.started_at)
     http = host_port(core.settings.listen.http_host, core.settings.listen.http_port)
-    downloads = Downloads(site, core.blobs, core.questions, lambda: core.settings.serving.blob_bytes_per_s)
+    downloads = Downloads(
+        site, core.blobs, core.questions, lambda: core.settings.serving.blob_bytes_per_s, inference.workers.why_waiting
+    )
     with_routes = (inference.workers, downloads, admin, tokens, publishing, accuracy)
 
     async def served(request: web.Request) -> web.Response:

@@ -458,6 +458,10 @@ class Workers:
             if group.waits_because
         ]
 
+    def why_waiting(self, key: bytes) -> str:
+        """Why the server or the engine of a model does not answer; empty if it does."""
+        return group.waits_because if (group := self._dedicated.get(key)) else ""
+
     def servers_down(self) -> list[str]:
         """The servers of upstreams that are down while others serve, one sentence each."""
         found = {

@@ -99,7 +99,7 @@ def test_an_application_that_keeps_crashing_engines_is_paused_and_named(sites):
 def test_a_culprit_whose_client_gives_up_before_the_restart_is_refused_next_time(tmp_path):
     def settings(site):
         section = f'program = "{install_stand_in(site.folder / "engine", "vllm")}"'
-        give_gpu(site, f'[engines.vllm]\n{section}\nvariables = ["STAND_IN_TOKEN_S=0.1", "STAND_IN_LOAD_S=20"]')
+        give_gpu(site, f'[engines.vllm]\n{section}\nvariables = ["STAND_IN_TOKEN_S=0.1", "STAND_IN_LOAD_S=30"]')
 
     with that_met({"rack": "DE"}, settings) as (rack,), ThreadPoolExecutor() as threads:
         rack.cli("model", "push", str(parrots.write_folder(tmp_path)), "--name", "parrot", "--engine", "vllm")
@@ -107,6 +107,7 @@ def test_a_culprit_whose_client_gives_up_before_the_restart_is_refused_next_time
         time.sleep(2)  # it takes four seconds
         with pytest.raises(httpx.ReadTimeout):
             ask(rack, "shop", POISON, timeout_s=12, top_k=3, seed=1)
+        assert re.search(r"rack +loading", rack.cli("model", "status", "parrot", ok=False).stdout)
         assert other.result().status_code == 200
         assert ask(rack, "shop", POISON, top_k=3, seed=1).json()["error"]["code"] == CRASHED
         assert count_ends([rack]) == 1

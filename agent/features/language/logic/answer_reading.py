@@ -87,6 +87,8 @@ class AnswerReading:
 
         Some servers ignore the limit, which must not make their answers free. More events than it allows show that.
         """
+        if request.get("max_tokens") == 0 and request.get("echo") and self.has_usage and not self._reported_tokens:
+            return 0  # its text is the prompt
         tokens = self.answer_tokens
         if not self._guessed_tokens or self.whole:
             return tokens

@@ -196,7 +196,7 @@ def measure_exchange(exchange: Exchange, answer_tokens_min: int = 0) -> RunStats
         prompt_us=prompt_us,
         answer_tokens=answer,
         cached_tokens=reading.cached_tokens,
-        is_estimate=lacks_prompt or reading.unreported_tokens > 0,
+        is_estimate=lacks_prompt or (reading.unreported_tokens > 0 and answer > 0),
         error_status=reading.error_status,
         server=exchange.attempt.server.label,
     )

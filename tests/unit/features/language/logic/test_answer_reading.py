@@ -131,3 +131,11 @@ def test_max_tokens_lowers_neither_a_report_nor_the_estimate_of_a_whole_answer()
     reported = read(ten_tokens, {"usage": {"prompt_tokens": 1, "completion_tokens": 7}})
     whole = read(json.dumps(ten_tokens))
     assert [reading.count_answer({"max_tokens": 2}) for reading in (reported, whole)] == [7, 10]
+
+
+def test_an_echoed_prompt_is_not_billed_as_an_answer():
+    reading = AnswerReading()
+    usage = {"prompt_tokens": 4, "completion_tokens": 0}
+    reading.read_whole({"choices": [{"text": "Once upon a time", "finish_reason": "length"}], "usage": usage})
+    assert reading.count_answer({"echo": True, "max_tokens": 0}) == 0
+    assert reading.count_answer({"max_tokens": 9}) > 0
