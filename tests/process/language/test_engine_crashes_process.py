@@ -43,8 +43,8 @@ def count_ends(sites):
 
 
 def wait_until_back(sites):
-    for site in sites:
-        wait_for(lambda site=site: site.model("parrot", "1")["state"] == "ready", 120, of=sites)
+    """After a crash, a model may be shown as failing until it has answered again."""
+    wait_for(lambda: {site.model("parrot", "1")["state"] for site in sites} <= {"ready", "failing"}, 120, of=sites)
 
 
 @pytest.mark.parametrize("is_stream", [False, True])
