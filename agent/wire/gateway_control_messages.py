@@ -625,7 +625,6 @@ class CrashingApplication(Struct):
 
     tenant: Text
     key: ModelKey
-    crashes: Counter
     is_paused: bool
 
 

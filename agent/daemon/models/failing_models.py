@@ -57,7 +57,7 @@ def crashing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
     names = _name_versions(site)
     sentences = (
         f"the application {crashing.tenant} keeps crashing the engine of {names[crashing.key]}:"
-        f" {crashing.crashes} of its requests have done so, and it {'is' if crashing.is_paused else 'was'} paused"
+        f" it {'is paused' if crashing.is_paused else 'was paused within the last hour'}"
         for crashing in traffic.crashing
         if crashing.key in names
     )

@@ -1,8 +1,11 @@
 """Performs the attempts at a request for one model version: runs at this site, and forwards to others."""
 
+import hashlib
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
+
+import orjson
 
 from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.system.clock import monotonic_s
@@ -20,14 +23,12 @@ from agent.gateway.requests.local_runs import LocalRuns
 from agent.logic.routing.decisions.attempt_log import Attempt, AttemptLog, Forward, RunHere, Verdict
 from agent.logic.routing.decisions.site_rules import attempt_deadline
 from agent.logic.serving.admission import QueueTooLong
-from agent.logic.serving.error_responses import OK, RequestLost
-from agent.logic.serving.language_interface import PRIME_SUSPECT
+from agent.logic.serving.crash_quarantine import take_fingerprint
+from agent.logic.serving.error_responses import OK, ApplicationPaused, RequestLost, has_code
 
 HELD_PIECES_MAX: Final = 256
 """Pieces without content that are held back; with more, the answer counts as begun."""
 
-_PRIME_SUSPECT: Final = f',\\"{PRIME_SUSPECT}\\":true'.encode()
-"""As a key of the answer's JSON, which is itself a string. In a model's text, the quotes have more backslashes."""
 _VERDICTS_HERE: Final = (
     (WorkerChanged, Verdict.WORKER_CHANGED),
     (WorkerGone, Verdict.WORKER_LOST),
@@ -55,7 +56,6 @@ class SiteAttempts(AttemptLoop):
 
     _held_back: dict[Attempt, list[InferenceResponse]] | None = None
     """The pieces of streams that could still be replaced by another attempt's."""
-    _is_prime_suspect = False
 
     def __init__(
         self,
@@ -119,28 +119,39 @@ class SiteAttempts(AttemptLoop):
 
     async def stream(self) -> InferenceResponse:
         """As ``run``, for a request whose answer comes in pieces."""
-        request, quarantine = self.request, self.state.quarantine
-        quarantine.check(request.tenant, request.model.queue_key, request.body, monotonic_s())
-        last: InferenceResponse | None = None
+        self._check_quarantine()
         try:
-            answer: InferenceResponse = await self.run()
-            last = answer
+            last: InferenceResponse = await self.run()
             winner = self.winner
             assert winner is not None
-            if request.is_stream and not winner.has_sent and answer.status == OK:
-                await self._release(winner, answer)
+            if self.request.is_stream and not winner.has_sent and last.status == OK:
+                await self._release(winner, last)
         except ReceiverFailed as stop:
             raise stop.__cause__ or stop from None
-        finally:
-            if self._has_crashed_engine(last):
-                quarantine.note(request.tenant, request.model.queue_key, request.body, monotonic_s())
-        return answer
+        if last.status != OK:
+            self._note_crash(last)
+        return last
 
-    def _has_crashed_engine(self, last: InferenceResponse | None) -> bool:
-        """A client that gives up before the verdict would otherwise send the same request again and again."""
-        if last is None:
-            return self._is_prime_suspect
-        return last.has_crashed_engine or (self._is_prime_suspect and last.status != OK)
+    def _check_quarantine(self) -> None:
+        """A forwarded request is left to the worker, whose refusal keeps the first site from asking others."""
+        request = self.request
+        if not request.routing.hops:
+            self.state.quarantine.check(request.tenant, request.model.queue_key, self._take_fingerprint, monotonic_s())
+
+    def _note_crash(self, last: InferenceResponse) -> None:
+        tenant, key = self.request.tenant, self.request.model.queue_key
+        if last.has_crashed_engine:
+            self.state.quarantine.note(tenant, key, self._take_fingerprint(), monotonic_s())
+        elif has_code(bytes(last.body), ApplicationPaused.code):
+            self.state.quarantine.pause(tenant, key, monotonic_s())
+            self._check_quarantine()  # its error says when to try again
+
+    def _take_fingerprint(self) -> bytes:
+        body = bytes(self.request.body)
+        try:
+            return take_fingerprint(orjson.loads(orjson.loads(body)["inputs"][0]["data"][0]))
+        except (ValueError, LookupError, TypeError, AttributeError):  # a client's own binary tensor
+            return hashlib.sha256(body).digest()
 
     async def _release(self, winner: Attempt, last: InferenceResponse) -> None:
         """Send what was held back of a stream that has ended, so that the caller can send its last answer."""
@@ -152,8 +163,6 @@ class SiteAttempts(AttemptLoop):
         await self._send_held_back(winner)
 
     async def _take_piece(self, attempt: Attempt, piece: InferenceResponse) -> None:
-        if piece.work.answer_tokens == 1 and _PRIME_SUSPECT in bytes(piece.body):
-            self._is_prime_suspect = True
         try:
             if attempt.has_sent and self._on_piece is not None:
                 await self._on_piece(piece)

@@ -1,26 +1,25 @@
 """Keeps requests that have crashed a language model's engine away from it, and pauses applications that keep doing so.
 
-The engine's worker names the culprit. Each gateway that passes its error on remembers it, so the site that an
-application calls also protects the engines of all other sites.
+The engine's worker names the culprit, and remembers it. So does each gateway that passes its error on, which lets the
+site that an application calls protect the engines of all other sites too.
 """
 
 import hashlib
 import math
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 import orjson
 
 from agent.foundation.backoff import Backoff
-from agent.logic.serving.error_responses import EngineCrashed, OverLimit
+from agent.logic.serving.error_responses import ApplicationPaused, EngineCrashed
 from agent.wire.gateway_control_messages import CRASHING_MAX, CrashingApplication
 
 REMEMBERED_S: Final = 3600.0
 """After its latest crash. The engine may have been upgraded since."""
 CRASHES_ALLOWED: Final = 2
-"""A fault of the machine also gets some request blamed, so the first ones only cost that request."""
+"""A fault of the machine may get some request blamed, so the first ones only cost that request."""
 PAUSE: Final = Backoff(first_s=300.0, max_s=REMEMBERED_S / 2)
 """It begins at the time that a large engine needs to start."""
 REQUESTS_MAX: Final = 4096
@@ -38,58 +37,63 @@ class _Crashes:
     paused_until: float = -math.inf
 
 
-def strip_delivery(content: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what an engine's core sees of a request. Clients change the rest when they try again."""
-    return {name: value for name, value in content.items() if name not in _DELIVERY}
+def take_fingerprint(content: Mapping[str, Any]) -> bytes:
+    """Return a digest of what an engine's core sees of a request. Clients change the rest when they try again."""
+    essence = {name: value for name, value in content.items() if name not in _DELIVERY}
+    return hashlib.sha256(orjson.dumps(essence, option=orjson.OPT_SORT_KEYS)).digest()
 
 
 class CrashQuarantine:
-    """What one gateway knows. A model's key is that of its engine, so adapters share the one of their base."""
+    """What one gateway or worker knows. A model's key is that of its engine, so adapters share their base's."""
 
     def __init__(self) -> None:
-        self._requests: dict[bytes, _Crashes] = {}
+        self._requests: dict[tuple[str, bytes, bytes], _Crashes] = {}
         self._applications: dict[tuple[str, bytes], _Crashes] = {}
         """By tenant and key. Both dictionaries have the latest crash last."""
 
-    def note(self, tenant: str, key: bytes, body: bytes, now: float) -> None:
-        """Note that a request has got ``EngineCrashed``. Another site may only have remembered an earlier crash."""
-        if (digest := _digest(tenant, key, body)) in self._requests:
+    def note(self, tenant: str, key: bytes, fingerprint: bytes, now: float) -> None:
+        """Note a culprit, unless it is known."""
+        if (tenant, key, fingerprint) in self._requests:
             return
-        _count(self._requests, digest, now, REQUESTS_MAX)
-        crashes = _count(self._applications, (tenant, key), now, CRASHING_MAX)
-        if crashes.count > CRASHES_ALLOWED and now >= crashes.paused_until:  # one batch is one pause
+        _touch(self._requests, (tenant, key, fingerprint), now, REQUESTS_MAX)
+        crashes = _touch(self._applications, (tenant, key), now, CRASHING_MAX)
+        crashes.count += 1
+        if crashes.count > CRASHES_ALLOWED:
+            self.pause(tenant, key, now)
+
+    def pause(self, tenant: str, key: bytes, now: float) -> None:
+        """Pause an application, unless it is paused."""
+        crashes = _touch(self._applications, (tenant, key), now, CRASHING_MAX)
+        if now >= crashes.paused_until:
             crashes.paused_until = now + PAUSE.pause_s(crashes.pauses)
             crashes.pauses += 1
 
-    def check(self, tenant: str, key: bytes, body: bytes, now: float) -> None:
+    def has_record(self, tenant: str, key: bytes, now: float) -> bool:
+        """Whether the application has had a culprit lately."""
+        self._forget_old(now)
+        return (tenant, key) in self._applications
+
+    def check(self, tenant: str, key: bytes, find_fingerprint: Callable[[], bytes], now: float) -> None:
         """Refuse a request that must not reach the engine.
 
         Raises:
-            EngineCrashed: it has crashed the engine before.
-            OverLimit: its application is paused.
+            EngineCrashed: it has crashed the engine.
+            ApplicationPaused: others of its application keep doing so.
         """
-        if not self._applications:
+        if not (self._applications and self.has_record(tenant, key, now)):
             return
-        self._forget_old(now)
-        if (crashes := self._applications.get((tenant, key))) is None:
-            return
-        if _digest(tenant, key, body) in self._requests:
+        if (tenant, key, find_fingerprint()) in self._requests:
             raise EngineCrashed
-        if now < crashes.paused_until:
-            wait_s = math.ceil(crashes.paused_until - now)
-            raise OverLimit(
-                f"this application is paused, because {crashes.count} of its requests have crashed the model's engine",
-                mend=f"stop sending those that got the error {EngineCrashed.code}, and try again in {wait_s} s",
-                headers={"Retry-After": str(wait_s)},
-            )
+        if (left_s := self._applications[tenant, key].paused_until - now) > 0:
+            raise ApplicationPaused(math.ceil(left_s))
 
     def list_crashing(self, now: float) -> tuple[CrashingApplication, ...]:
-        """Return the applications that are paused, or will be at their next crash because they have been before."""
+        """Return the applications that are paused, or have lately been."""
         self._forget_old(now)
         return tuple(
-            CrashingApplication(tenant, key, crashes.count, now < crashes.paused_until)
+            CrashingApplication(tenant, key, now < crashes.paused_until)
             for (tenant, key), crashes in self._applications.items()
-            if crashes.count > CRASHES_ALLOWED
+            if crashes.pauses
         )
 
     def _forget_old(self, now: float) -> None:
@@ -97,16 +101,8 @@ class CrashQuarantine:
         _forget_before(self._applications, now - REMEMBERED_S)
 
 
-def _digest(tenant: str, key: bytes, body: bytes) -> bytes:
-    with suppress(orjson.JSONDecodeError, orjson.JSONEncodeError, LookupError, TypeError, AttributeError):
-        content = orjson.loads(orjson.loads(body)["inputs"][0]["data"][0])
-        body = orjson.dumps(strip_delivery(content), option=orjson.OPT_SORT_KEYS)
-    return hashlib.sha256(key + tenant.encode() + b"\0" + body).digest()
-
-
-def _count(known: dict[_Key, _Crashes], key: _Key, now: float, keys_max: int) -> _Crashes:
+def _touch(known: dict[_Key, _Crashes], key: _Key, now: float, keys_max: int) -> _Crashes:
     known[key] = crashes = known.pop(key, _Crashes())
-    crashes.count += 1
     crashes.last_at = now
     if len(known) > keys_max:
         del known[next(iter(known))]

@@ -77,6 +77,19 @@ class OverLimit(Busy):
         self.headers = headers
 
 
+class ApplicationPaused(OverLimit):
+    """Its requests keep crashing the model's engine."""
+
+    code = "application_paused"
+
+    def __init__(self, wait_s: int) -> None:
+        super().__init__(
+            "this application is paused for this model, because its requests keep crashing the engine",
+            mend=f"stop sending those that got the error {EngineCrashed.code}, and try again in {wait_s} s",
+            headers={"Retry-After": str(wait_s)},
+        )
+
+
 class ShareUsedUp(OverLimit):
     """A site that is cut off has used its share of a limit, which is not the application's fault."""
 

@@ -132,7 +132,7 @@ def count_tokens(client, model):
 
 @feature("stop sequences", "stop")
 def stop_sequences(client, model):
-    answer = client.ask(model, asking(stop=["never", "r wo"]))  # it spans two tokens
+    answer = client.ask(model, asking(stop=[*"1234567", "r wo"]))  # it spans two tokens
     assert (answer.text, answer.ending) == ("Hello dea", "stop")
     if isinstance(client, MessagesClient):
         assert answer.stop_sequence == "r wo"
@@ -346,6 +346,7 @@ def embeddings(client, model):
     texts = ["where is my parcel", "truck"]
     check_vectors(client.openai.embeddings.create(model=model, input=texts), *texts)  # in base64
     check_vectors(client.openai.embeddings.create(model=model, input=texts[0], encoding_format="float"), texts[0])
+    assert len(client.openai.embeddings.create(model=model, input=["truck"] * 1025).data) == 1025
     with pytest.raises(openai.BadRequestError) as refused:
         client.openai.embeddings.create(model=model, input=LONG_TEXT)
     assert refused.value.code == "context_length_exceeded"

@@ -3,6 +3,7 @@
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import httpx
 import parrots
@@ -72,7 +73,7 @@ def test_the_requests_beside_the_culprit_are_answered(sites):
     assert count_ends(sites) == ends + 1
 
 
-def test_a_batch_with_a_bad_parameter_crashes_each_engine_once(sites):
+def test_a_batch_of_culprits_crashes_an_engine_three_times_at_most(sites):
     wait_until_back(sites)
     before = [count_ends([site]) for site in sites]
     with ThreadPoolExecutor(16) as threads:
@@ -80,8 +81,9 @@ def test_a_batch_with_a_bad_parameter_crashes_each_engine_once(sites):
         time.sleep(1)  # each takes four seconds
         batch = [*threads.map(lambda number: ask(sites[0], "batch", f"{POISON} {number}", min_p=0.1), range(12))]
     assert [answer.result().status_code for answer in others] == [200] * len(others)
-    assert {answer.status_code for answer in batch} <= {400, 429}
-    assert all(count_ends([site]) <= ends + 1 for site, ends in zip(sites, before, strict=True))
+    # Both engines are down at once, so each site leaves some of the batch to the other.
+    assert {400} <= {answer.status_code for answer in batch} <= {400, 429, 503}
+    assert all(count_ends([site]) <= ends + 3 for site, ends in zip(sites, before, strict=True))
 
 
 def test_an_application_that_keeps_crashing_engines_is_paused_and_named(sites):
@@ -96,21 +98,47 @@ def test_an_application_that_keeps_crashing_engines_is_paused_and_named(sites):
     wait_for(lambda: named in sites[0].cli("status", "--json", ok=False).stdout, 60, of=sites)
 
 
-def test_a_culprit_whose_client_gives_up_before_the_restart_is_refused_next_time(tmp_path):
-    def settings(site):
-        section = f'program = "{install_stand_in(site.folder / "engine", "vllm")}"'
-        give_gpu(site, f'[engines.vllm]\n{section}\nvariables = ["STAND_IN_TOKEN_S=0.1", "STAND_IN_LOAD_S=30"]')
+@contextmanager
+def start_rack(folder, load_s):
+    """Yield a rack that serves the model, and an office that forwards to it."""
 
-    with that_met({"rack": "DE"}, settings) as (rack,), ThreadPoolExecutor() as threads:
-        rack.cli("model", "push", str(parrots.write_folder(tmp_path)), "--name", "parrot", "--engine", "vllm")
-        other = threads.submit(ask, rack, "bank", max_tokens=40)
+    def settings(site):
+        if site.name == "rack":
+            section = f'program = "{install_stand_in(site.folder / "engine", "vllm")}"'
+            variables = f'["STAND_IN_TOKEN_S=0.1", "STAND_IN_LOAD_S={load_s}"]'
+            give_gpu(site, f"[engines.vllm]\n{section}\nvariables = {variables}")
+
+    with that_met({"rack": "DE", "office": "DE"}, settings) as (rack, office):
+        options = "--name", "parrot", "--engine", "vllm", "--sites", "rack"
+        rack.cli("model", "push", str(parrots.write_folder(folder)), *options)
+        yield rack, office
+
+
+def test_a_culprit_whose_client_gives_up_before_the_restart_is_found_all_the_same(tmp_path):
+    with start_rack(tmp_path, load_s=20) as (rack, _), ThreadPoolExecutor() as threads:
+        unusual = threads.submit(ask, rack, "bank", max_tokens=40, seed=1)
         time.sleep(2)  # it takes four seconds
         with pytest.raises(httpx.ReadTimeout):
-            ask(rack, "shop", POISON, timeout_s=12, top_k=3, seed=1)
+            ask(rack, "shop", POISON, timeout_s=8)
         assert re.search(r"rack +loading", rack.cli("model", "status", "parrot", ok=False).stdout)
-        assert other.result().status_code == 200
-        assert ask(rack, "shop", POISON, top_k=3, seed=1).json()["error"]["code"] == CRASHED
+        assert unusual.result().status_code == 200
+        assert ask(rack, "shop", POISON).json()["error"]["code"] == CRASHED
+        assert count_ends([rack]) == 2  # the first suspect was the wrong one
+
+
+def test_one_culprit_does_not_condemn_its_batch_but_a_batch_of_culprits_is_paused(tmp_path):
+    with start_rack(tmp_path, load_s=2) as (rack, office), ThreadPoolExecutor(8) as threads:
+        batch = [threads.submit(ask, office, "shop", f"Hi {number}", max_tokens=40, min_p=0.1) for number in range(7)]
+        time.sleep(2)  # each takes four seconds
+        assert ask(office, "shop", POISON, min_p=0.1).json()["error"]["code"] == CRASHED
+        assert [answer.result().status_code for answer in batch] == [200] * len(batch)
         assert count_ends([rack]) == 1
+
+        answers = [*threads.map(lambda number: ask(office, "kiosk", f"{POISON} {number}"), range(8))]
+        outcomes = {(answer.status_code, answer.json()["error"]["code"]) for answer in answers}
+        assert outcomes == {(400, CRASHED), (429, "application_paused")}
+        assert all(int(answer.headers["Retry-After"]) > 200 for answer in answers if answer.status_code == 429)
+        assert count_ends([rack]) <= 4
 
 
 def test_the_culprit_does_not_reach_a_second_copy_at_the_same_site(tmp_path):

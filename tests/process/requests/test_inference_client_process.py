@@ -60,7 +60,7 @@ def test_vectors_with_prefixes_and_similarities(site, tmp_path):
     for kind, vector in zip(("query", "search_document"), vectors, strict=True):
         answer = post(site, "/v1/embeddings", model="vectors", input="truck", input_type=kind).json()
         assert answer["data"][0]["embedding"] == pytest.approx(vector, abs=1e-6)
-    with pytest.raises(BadRequestError, match="no prefix 'qeury'; it has query, document, passage"):
+    with pytest.raises(BadRequestError, match="no prefix 'qeury'; it takes the names query, document, passage"):
         client.feature_extraction("truck", prompt_name="qeury")
 
 

@@ -8,7 +8,7 @@ import contextlib
 import io
 import json
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
@@ -16,17 +16,17 @@ from typing import Any, Final
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any, read_json
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.shared.output import clean
-from agent.cli.shared.reporting import note, show_activity
+from agent.cli.shared.reporting import show_activity
 from agent.drivers.model_files.safetensors_files import weight_files
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import INSTALLATION, missing_extra
 from agent.drivers.system.feature_registry import load_part
 from agent.features.language.cli.conversion_check import compare, not_compared
-from agent.features.language.cli.encoder_settings import Module, encoder_settings, named_prompts, read_modules
+from agent.features.language.cli.encoder_settings import encoder_settings, named_prompts, read_modules
 from agent.features.language.cli.language_conversion import require_converter
 from agent.features.language.cli.pipeline_support import PipelineSupport
 from agent.features.language.cli.tokenizer_files import read_tokenizer
-from agent.features.language.logic.encoder_request import PROMPT_SYNONYMS, PROMPTS_NOTE
+from agent.features.language.logic.encoder_request import PROMPTS_NOTE
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_tasks import EMBED, RERANK
 from agent.logic.serving.onnx.editable_model import EditableModel
@@ -126,7 +126,7 @@ def converted_encoder(
         )
     notes = {"atoll.language.encoder": json.dumps(settings), "atoll.language.tokenizer": read_tokenizer(root).text}
     if task == EMBED:
-        notes[PROMPTS_NOTE] = _prompts_note(path, modules, prefixes or {})
+        notes[PROMPTS_NOTE] = json.dumps(named_prompts(path, modules, prefixes or {}))
     mend = f"if {OWN_GRAPH} was made from other weights, remove it, so that the model is converted anew"
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         if unsuitable:
@@ -142,21 +142,6 @@ def converted_encoder(
             first.content.seek(0)
             content = first.content.read() + encoded_notes(notes)
             yield ModelFile(f"{path}, as ONNX", io.BytesIO(content), len(content)), *others
-
-
-def _prompts_note(path: Path, modules: Sequence[Module], prefixes: Mapping[str, str]) -> str:
-    """Return the note with the model's prefixes, and tell the user if ``input_type`` will find none."""
-    named = named_prompts(path, modules)
-    prompts = named["prompts"]
-    for names in PROMPT_SYNONYMS:
-        if names[0] in prefixes:
-            prompts |= {name: prefixes[names[0]] for name in names if name in prompts}
-    if not prefixes and not any(prompts.get(name) for names in PROMPT_SYNONYMS for name in names):
-        note(
-            "atoll: the model's files name no prefixes for queries and documents, so input_type adds none;"
-            " if its card names some, push it with --query-prefix and --document-prefix"
-        )
-    return json.dumps(named)
 
 
 def _rounded(

@@ -9,7 +9,7 @@ from agent.cli.models.push_options import PushOptions
 from agent.features.language.cli.encoder_conversion import converted_encoder, encoder_task, golden_of
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_tasks import EMBED
-from agent.wire.model_kinds import LANGUAGE
+from agent.wire.model_kinds import FOLDER_KINDS, LANGUAGE
 
 PREFIX_OPTIONS: Final = ("query-prefix", "document-prefix")
 
@@ -38,7 +38,8 @@ def _prepare(push: Push) -> PreparedModel:
 
 def _makes_embeddings(options: PushOptions) -> bool:
     chosen = options.get(TaskOptions)
-    return not (chosen.task or chosen.defaults) and encoder_task(options.file) == EMBED
+    task = encoder_task(options.file, ignores_onnx=options.kind in FOLDER_KINDS.values())
+    return not (chosen.task or chosen.defaults) and task == EMBED
 
 
 def _check_prefixes(options: PushOptions) -> None:
@@ -46,7 +47,7 @@ def _check_prefixes(options: PushOptions) -> None:
         if options.upstream is not None or not _makes_embeddings(options):
             raise UsageError(
                 f"--{role}-prefix does nothing for {options.file}",
-                why="it is for Hugging Face models that are converted for embeddings",
+                why="it is for Hugging Face models that make embeddings",
                 mend="leave it out",
             )
 

@@ -17,6 +17,7 @@ from typing import Any, Final
 from agent.cli.models.folder_files import read_json, tensor_names
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
+from agent.features.language.logic.encoder_request import PROMPT_SYNONYMS
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_tasks import EMBED
 
@@ -134,11 +135,24 @@ def encoder_settings(path: Path, task: str, modules: Sequence[Module]) -> dict[s
     }
 
 
-def named_prompts(path: Path, modules: Sequence[Module]) -> dict[str, Any]:
+def named_prompts(path: Path, modules: Sequence[Module], prefixes: Mapping[str, str]) -> dict[str, Any]:
     """Return the prefixes that a request for embeddings may choose, and whether pooling counts their tokens."""
+    return {"prompts": merge_prompts(path, prefixes), "is_pooled": _pooling(path, modules[1:])[1] if modules else True}
+
+
+def merge_prompts(path: Path, prefixes: Mapping[str, str]) -> dict[str, str]:
+    """Return the model's prefixes with those of the push, and tell the user if ``input_type`` will find none."""
     given = read_json(path / "config_sentence_transformers.json").get("prompts") or {}
     prompts = {"query": "", "document": ""} | {name: text or "" for name, text in given.items()}
-    return {"prompts": prompts, "is_pooled": _pooling(path, modules[1:])[1] if modules else True}
+    for names in PROMPT_SYNONYMS:
+        if names[0] in prefixes:
+            prompts |= {name: prefixes[names[0]] for name in names if name in prompts}
+    if not prefixes and not any(prompts.get(name) for names in PROMPT_SYNONYMS for name in names):
+        note(
+            "atoll: the model's files name no prefixes for queries and documents, so input_type adds none;"
+            " if its card names some, push it with --query-prefix and --document-prefix"
+        )
+    return prompts
 
 
 def _check_plain(path: Path, given: Mapping[str, Any]) -> None:

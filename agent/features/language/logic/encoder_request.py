@@ -115,7 +115,7 @@ def choose_prompt(prompts: Mapping[str, str], name: str) -> str:
     """Return the prefix that a request has named; empty if the model needs none for that side of a search."""
     synonyms = next((names for names in PROMPT_SYNONYMS if name in names), ())
     if not synonyms and name not in prompts:
-        raise UsageError(f"the model has no prefix {name!r:.80}", why=f"it has {', '.join(prompts)}")
+        raise UsageError(f"the model has no prefix {name!r:.80}", why=f"it takes the names {', '.join(prompts)}")
     return next(filter(None, map(prompts.get, (name, *synonyms))), "")
 
 

@@ -1,5 +1,6 @@
 """Chooses, checks and opens the files of a Hugging Face folder that an engine gets. Python code is never among them."""
 
+import io
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
@@ -104,9 +105,16 @@ def open_checked(path: Path, stack: ExitStack) -> ModelFile:
     return file
 
 
-def pack_archive(description: Description, root: Path, paths: Iterable[Path], stack: ExitStack) -> ModelFile:
+def pack_archive(
+    description: Description,
+    root: Path,
+    paths: Iterable[Path],
+    stack: ExitStack,
+    replaced: Mapping[str, bytes] | None = None,
+) -> ModelFile:
     """Return the archive with these files of the folder ``root``, which exists until the stack is closed."""
     members = {path.relative_to(root).as_posix(): open_checked(path, stack).content for path in paths}
+    members |= {name: io.BytesIO(content) for name, content in (replaced or {}).items()}
     try:
         archive = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
         write_archive(archive, description, members)

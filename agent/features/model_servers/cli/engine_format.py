@@ -1,5 +1,6 @@
 """A Hugging Face folder that is published as it is, for the engine that ``--engine`` names."""
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -19,6 +20,8 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import size
 from agent.cli.shared.reporting import current_reporter, note
 from agent.features.language.cli.encoder_conversion import encoder_task
+from agent.features.language.cli.encoder_format import EncoderOptions
+from agent.features.language.cli.encoder_settings import merge_prompts
 from agent.features.model_servers.cli.engine_files import (
     CONFIG,
     choose_files,
@@ -51,7 +54,7 @@ from agent.features.model_servers.logic.gpu_needs import (
 from agent.features.model_servers.logic.lora_checks import name_cached_folder
 from agent.features.model_servers.logic.model_config import read_number, text_config
 from agent.foundation.errors import UsageError
-from agent.logic.serving.language_tasks import GENERATE
+from agent.logic.serving.language_tasks import EMBED, GENERATE
 from agent.wire.catalog_documents import GpuNeeds, ModelVersion
 from agent.wire.engines import ENGINES, LLAMA_SERVER, SGLANG, TRANSFORMERS_SERVE
 from agent.wire.model_kinds import FOLDER_KINDS
@@ -232,9 +235,8 @@ def _prepare(push: Push) -> PreparedModel:
     length = sum(shard.bytes for shard in shards)
     needs = compute_gpu_needs(engine, values, config, length, is_float32=_is_float32(tensors.values()))
     names = tuple(path.relative_to(root).as_posix() for path in weights)
-    archive = pack_archive(
-        Description(weights=names, options=values, task=task, engine=engine), root, small, push.stack
-    )
+    description = Description(weights=names, options=values, task=task, engine=engine)
+    archive = pack_archive(description, root, small, push.stack, _write_prefixes(options) if task == EMBED else None)
 
     _note_remote_code(engine, (config, read_json(root / "tokenizer_config.json")))
     _report_needs(needs, config)
@@ -258,6 +260,13 @@ def _prepare(push: Push) -> PreparedModel:
         outline=outline,
         engine_options=_spell(_read_lasting(own.engine_option)),
     )
+
+
+def _write_prefixes(options: PushOptions) -> dict[str, bytes]:
+    """Return the model's file of prefixes if the push changes them."""
+    name, prefixes = "config_sentence_transformers.json", options.get(EncoderOptions).prefixes
+    settings = read_json(options.file / name) | {"prompts": merge_prompts(options.file, prefixes)}
+    return {name: json.dumps(settings).encode()} if prefixes else {}
 
 
 def _check_speculation(options: Mapping[str, str], config: Mapping[str, Any], tensors: Iterable[str]) -> None:

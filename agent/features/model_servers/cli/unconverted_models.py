@@ -8,14 +8,13 @@ from agent.cli.models.hugging_face.download import is_on_hub
 from agent.cli.models.push_options import PushOptions
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
-from agent.features.language.cli.encoder_format import EncoderOptions
 from agent.features.model_servers.cli.gguf_format import GgufOptions
 from agent.foundation.errors import UsageError
 
 
 def check_no_conversion(options: PushOptions, flag: str) -> None:
     """Raise ``UsageError`` if an option is given that ``flag`` makes pointless."""
-    task, encoder, gguf = options.get(TaskOptions), options.get(EncoderOptions), options.get(GgufOptions)
+    task, gguf = options.get(TaskOptions), options.get(GgufOptions)
     given = {
         "--upstream": options.upstream,
         "--precision": options.precision,
@@ -23,8 +22,6 @@ def check_no_conversion(options: PushOptions, flag: str) -> None:
         "--golden": options.golden,
         "--task": task.task,
         "--defaults": task.defaults,
-        "--query-prefix": encoder.query_prefix,
-        "--document-prefix": encoder.document_prefix,
         "--projector": gguf.projector,
         "--as-is": gguf.as_is,
         "--convert": gguf.convert,

@@ -51,8 +51,7 @@ class Attempt:
     """The server lacks the model or the path, or has ``OWN_TROUBLE``; the request is not to blame."""
     is_cut_off: bool = False
     start: int = 0
-    is_trial: bool = False
-    """These two as in ``Admission``."""
+    """As in ``Admission``; 0 for an upstream."""
     is_final: bool = False
     """Whether the answer has begun, so that no other server may be tried."""
     failure: str = "its answers break off or report an error"

@@ -3,6 +3,7 @@
 import base64
 import math
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from email.utils import parsedate_to_datetime
@@ -41,6 +42,7 @@ from agent.logic.serving.request_endings import BAD_GATEWAY, Ending, ending_of
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 
+CHAT: Final = "/chat/completions"
 PATHS: Final = {EMBED: "/embeddings", RERANK: "/rerank"}
 """By task; without one, text is generated."""
 NOT_TAKEN: Final = frozenset({401, 403, 404, 429, 502, 503})
@@ -340,6 +342,11 @@ class ServerAnswers:
             if self._engine is not None:
                 self._engine.note_answered(work, ran)  # before the conversation's next question can come
         attempt.model.writer.send(work, attempt.request, content, ran, is_last=is_last)
+
+
+def choose_path(task: object, content: Mapping[str, Any]) -> str:
+    """Return a request's route below ``/v1``."""
+    return PATHS.get(str(task), CHAT if "messages" in content else "/completions")
 
 
 def _may_wait_for_end(exchange: Exchange) -> bool:

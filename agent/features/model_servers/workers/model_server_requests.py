@@ -26,6 +26,7 @@ from agent.features.language.logic.translation.routes import COUNT, NAME_STOP, R
 from agent.features.language.workers.request_json import handle_requests
 from agent.features.model_servers.drivers.http_response_reader import ResponseReader
 from agent.features.model_servers.drivers.model_server_client import OK, LacksModel, ModelServer, Software
+from agent.features.model_servers.logic.culprit_search import EngineRequest
 from agent.features.model_servers.workers.answer_assembly import AS_STREAM, AnswerAssembly, is_plain_chat
 from agent.features.model_servers.workers.answer_corrections import choose_corrections
 from agent.features.model_servers.workers.answer_writing import AnswerWriter
@@ -43,24 +44,32 @@ from agent.features.model_servers.workers.exchanges import (
 )
 from agent.features.model_servers.workers.idle_connections import IdleConnections
 from agent.features.model_servers.workers.llama_server_errors import find_mistake
-from agent.features.model_servers.workers.model_server_answers import NOT_TAKEN, PATHS, ServerAnswers, status_for_client
-from agent.features.model_servers.workers.probe_requests import (
-    ANSWER_BYTES_MAX,
-    ERROR_BYTES_MAX,
-    NO_ROUTE,
-    ServerRequest,
-    start_trials,
+from agent.features.model_servers.workers.model_server_answers import (
+    CHAT,
+    NOT_TAKEN,
+    PATHS,
+    ServerAnswers,
+    choose_path,
+    status_for_client,
 )
+from agent.features.model_servers.workers.probe_requests import ERROR_BYTES_MAX, NO_ROUTE, ServerRequest, start_trials
 from agent.features.model_servers.workers.progress import is_at_work, start_probe
 from agent.features.model_servers.workers.request_watch import FEW_SLOTS, SERVERS_KNOWN_MAX, RequestWatch
-from agent.features.model_servers.workers.served_model import Admission, ManagedServer, ServedModel
+from agent.features.model_servers.workers.served_model import Admission, ManagedServer, RequestLostByEngine, ServedModel
 from agent.features.model_servers.workers.server_pool import ServerPool, Turn
 from agent.features.model_servers.workers.server_tokenizer import check_token_ids
 from agent.features.model_servers.workers.stop_sequences import StopSequences
 from agent.features.model_servers.workers.stream_loop import StreamLoop
 from agent.features.model_servers.workers.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
-from agent.logic.serving.error_responses import SERVER_ERROR, UNAVAILABLE, EngineCrashed, PromptTooLong
+from agent.logic.serving.error_responses import (
+    CALL_LIMITED,
+    SERVER_ERROR,
+    UNAVAILABLE,
+    ApplicationPaused,
+    EngineCrashed,
+    PromptTooLong,
+)
 from agent.logic.serving.fair_queue import NO_SALT
 from agent.logic.serving.language_interface import TAKES_BINARY
 from agent.logic.serving.language_tasks import EMBED
@@ -72,7 +81,6 @@ from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import Work
 
-CHAT: Final = "/chat/completions"
 ENCODING_PATHS: Final = frozenset(PATHS.values())
 READ_SALTS: Final = (Software.VLLM, Software.SGLANG)
 IGNORES_SALT: Final = "this release of the model server ignores cache_salt there"
@@ -173,6 +181,8 @@ class ServerRequests:
                 self._try_servers(work, request, content, attempts, Admission(self._served, 0))
             else:
                 self._try_engine(self._engine, work, request, content, attempts)
+        except ApplicationPaused as error:  # with this status, no other site is asked
+            work.fail(error, RunStats(error_status=CALL_LIMITED, server=self._model))
         except AtollError as error:
             if not attempts:
                 raise
@@ -188,24 +198,21 @@ class ServerRequests:
         self, engine: ManagedServer, work: Work, request: InferRequest, content: dict[str, Any], attempts: list[Attempt]
     ) -> None:
         """Ask the engine; if it ends before the answer has begun, ask again unless this request is the cause."""
-        with engine.follow(work, content) as followed:
-            while not work.is_answered:
-                spelt, losses = deepcopy(content), followed.losses
-                try:
-                    with engine.admit(work, request, spelt, followed) as admission:
-                        if admission.is_trial:
-                            _cut_to_first_token(spelt)
-                        try:
-                            self._try_servers(work, request, spelt, attempts, admission)
-                        finally:
-                            followed.has_begun = bool(attempts) and attempts[-1].is_final
-                except Unreachable:
-                    if followed.losses == losses:
-                        raise
-                    engine.await_verdict(work, request, followed)
-                    if followed.has_begun or followed.losses == LOSSES_MAX:
-                        raise
-            followed.is_answered = attempts[-1].ending is Ending.ANSWERED
+        followed = EngineRequest(work.ring.turn.cache_salt, work.ring.key, content)
+        while not work.is_answered:
+            spelt = deepcopy(content)
+            try:
+                with engine.admit(work, request, spelt, followed) as admission:
+                    try:
+                        self._try_servers(work, request, spelt, attempts, admission)
+                    finally:
+                        followed.has_begun = bool(attempts) and attempts[-1].is_final
+            except RequestLostByEngine as lost:
+                engine.await_verdict(work, request, followed)
+                if followed.has_begun or followed.losses >= LOSSES_MAX:
+                    raise lost.error from None
+        if attempts[-1].ending is Ending.ANSWERED:
+            engine.note_harmless(followed)
 
     def _report_hang(self, exchange: Exchange) -> None:
         """Tell the engine of a request that has timed out while no other has got a token either."""
@@ -275,7 +282,6 @@ class ServerRequests:
                 takes_binary=takes_binary,
                 model=admission.model,
                 start=admission.start,
-                is_trial=admission.is_trial,
             )
             attempts.append(attempt)
             try:
@@ -317,7 +323,7 @@ class ServerRequests:
                 content[CACHE_SALT] = given[CACHE_SALT]
         if task == EMBED:
             check_token_ids(attempt.server, self._model, content.get("input"))
-        path = PATHS.get(str(task), CHAT if "messages" in content else "/completions")
+        path = choose_path(task, content)
         if path != CHAT and self._ignores_salt(attempt, path, content):  # there is no other route for such a request
             self._log(f"applications share the prompt cache of {attempt.server.label} at {path}: {IGNORES_SALT}")
         stop = StopSequences(content, read_stop(content.get("stop"))) if task == NAME_STOP and is_llama_cpp else None
@@ -439,9 +445,6 @@ class ServerRequests:
 
         def receive(exchange: Exchange, response: ResponseReader) -> bool:
             attempt.status = response.status
-            if attempt.is_trial:
-                self._end_trial(attempt, response)
-                return True
             text = _check_salt(response, salt_support)
             if response.status in unless:
                 return False
@@ -481,14 +484,6 @@ class ServerRequests:
             raise error if isinstance(error, AtollError) else server.unreachable(error) from None
         self.watch.wake()  # it closes the idle connection
         return is_answered
-
-    def _end_trial(self, attempt: Attempt, response: ResponseReader) -> None:
-        """Drop the answer. An error may be in a stream, so only the engine's health shows that it has survived."""
-        assert self._engine is not None
-        response.read(ANSWER_BYTES_MAX)
-        if self._engine.has_lost(attempt.start):
-            raise engine_failed(attempt)
-        attempt.ending = Ending.INVALID
 
     def _pass_on(self, exchange: Exchange, response: ResponseReader, stop: StopSequences | None) -> None:
         """Pass on a response with status 200."""
@@ -536,14 +531,6 @@ class ServerRequests:
     def _is_gone(self, path: str, status: int) -> bool:
         """The site chooses model and path. A client is to blame only if it wants another task than the model has."""
         return status in NO_ROUTE and (path in self._answered_paths or not self._answered_paths)
-
-
-def _cut_to_first_token(content: dict[str, Any]) -> None:
-    if "messages" in content or "prompt" in content:
-        content.pop("max_completion_tokens", None)
-        content["max_tokens"] = 1
-    if content.get("min_tokens"):
-        content["min_tokens"] = 1
 
 
 def _check_salt(response: ResponseReader, support: SaltSupport | None) -> bytes:

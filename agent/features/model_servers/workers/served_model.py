@@ -8,6 +8,7 @@ from typing import Any, Final, Protocol
 from agent.features.model_servers.drivers.model_server_client import Software
 from agent.features.model_servers.logic.culprit_search import EngineRequest
 from agent.features.model_servers.workers.answer_writing import AnswerWriter
+from agent.foundation.errors import Unreachable
 from agent.logic.serving.request import InferRequest
 from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.workers.runtime.request_state import Work
@@ -39,8 +40,13 @@ class Admission:
     model: ServedModel
     start: int
     """Which start of the engine has it."""
-    is_trial: bool = False
-    """The request only has to show that the engine survives it (``culprit_search``)."""
+
+
+class RequestLostByEngine(Exception):
+    """The engine has ended while it had the request."""
+
+    def __init__(self, error: Unreachable) -> None:
+        self.error = error
 
 
 class ManagedServer(Protocol):
@@ -48,21 +54,22 @@ class ManagedServer(Protocol):
 
     software: Software
 
-    def follow(self, work: Work, content: dict[str, Any]) -> AbstractContextManager[EngineRequest]:
-        """Keep track of a request for as long as the worker has it."""
-        ...
-
     def admit(
         self, work: Work, request: InferRequest, content: dict[str, Any], followed: EngineRequest
     ) -> AbstractContextManager[Admission]:
         """Wait until the engine can take a request, and spell ``content`` for it.
 
-        If the engine ends meanwhile, ``followed`` has one more loss. ``await_verdict`` must follow then.
+        Raises:
+            RequestLostByEngine: ``await_verdict`` must follow.
         """
         ...
 
     def await_verdict(self, work: Work, request: InferRequest, followed: EngineRequest) -> None:
-        """Wait until the end of the engine is judged; raise ``EngineCrashed`` if this request has caused it."""
+        """Wait until the end of the engine is judged; raises as ``CrashQuarantine.check``."""
+        ...
+
+    def note_harmless(self, followed: EngineRequest) -> None:
+        """Note that the engine has answered a request without an error."""
         ...
 
     def count_prompt(self, content: dict[str, Any]) -> int:

@@ -37,9 +37,15 @@ class EngineSupervisor:
     """One thread runs ``run``; any thread may call the rest."""
 
     def __init__(
-        self, process: EngineProcess, gate: RequestGate, adapters: EngineAdapters, report: Callable[[object], object]
+        self,
+        process: EngineProcess,
+        gate: RequestGate,
+        adapters: EngineAdapters,
+        report: Callable[[object], object],
+        on_open: Callable[[int], None],
     ) -> None:
-        """``report`` tells the control process."""
+        """``report`` tells the control process. ``on_open`` gets the number of each start that takes requests."""
+        self._on_open = on_open
         self._process = process
         self._engine = process.engine
         self._gate = gate
@@ -66,6 +72,7 @@ class EngineSupervisor:
             started_at = time.monotonic()
             self._capacity = CapacityEstimate(placed.requests)
             self._gate.open()
+            self._on_open(self._gate.starts)
             self._report(placed)
             if not (trouble := self._watch()):
                 self._process.stop()

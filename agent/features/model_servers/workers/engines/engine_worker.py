@@ -24,27 +24,28 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.open_files import raise_open_files
 from agent.features.language.logic.translation.answer_blocks import KEEPALIVE
-from agent.features.model_servers.logic.culprit_search import EngineRequest, Standing, list_traits
+from agent.features.model_servers.logic.culprit_search import EngineRequest, Standing
 from agent.features.model_servers.workers.answer_writing import AnswerWriter
+from agent.features.model_servers.workers.cache_salt import add_salt
 from agent.features.model_servers.workers.engines.adapter_trials import AdapterTrials
 from agent.features.model_servers.workers.engines.adapter_turns import AdapterTurns
 from agent.features.model_servers.workers.engines.engine import Engine
-from agent.features.model_servers.workers.engines.engine_adapters import EngineAdapters
+from agent.features.model_servers.workers.engines.engine_adapters import EngineAdapters, HeldAdapter
 from agent.features.model_servers.workers.engines.engine_process import EngineProcess
 from agent.features.model_servers.workers.engines.engine_supervisor import EngineSupervisor
 from agent.features.model_servers.workers.engines.kernel_cache import remove_unused_caches
 from agent.features.model_servers.workers.engines.llama_server.engine import LlamaServer
 from agent.features.model_servers.workers.engines.request_gate import RequestGate
 from agent.features.model_servers.workers.engines.sglang import Sglang
+from agent.features.model_servers.workers.engines.suspect_trials import hold_trials
 from agent.features.model_servers.workers.engines.transformers_serve import TransformersServe
 from agent.features.model_servers.workers.engines.vllm import Vllm
 from agent.features.model_servers.workers.model_server_proxy import ASSUMED_US
-from agent.features.model_servers.workers.model_server_requests import ServerRequests
-from agent.features.model_servers.workers.served_model import Admission, ServedModel
+from agent.features.model_servers.workers.model_server_requests import READ_SALTS, ServerRequests
+from agent.features.model_servers.workers.served_model import Admission, RequestLostByEngine, ServedModel
 from agent.features.model_servers.workers.server_pool import ServerPool
 from agent.foundation.errors import AtollError, Unreachable
-from agent.logic.serving.error_responses import EngineCrashed
-from agent.logic.serving.language_interface import ENGINE, PRIME_SUSPECT, language_signature
+from agent.logic.serving.language_interface import ENGINE, TAKES_BINARY, language_signature
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.request import InferRequest
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
@@ -80,7 +81,7 @@ class ServingEngine:
         self.process = EngineProcess(engine, self._note_end, self._note_progress)
         trials = AdapterTrials(files.with_name("adapter-trials"), engine.settings)
         self.adapters = EngineAdapters(engine, self.process.server, files, trials, control.send, self._note_silence)
-        self._supervisor = EngineSupervisor(self.process, self.gate, self.adapters, control.send)
+        self._supervisor = EngineSupervisor(self.process, self.gate, self.adapters, control.send, self._begin_trials)
         self._signature = self._sign(message.name, message.version)
         shown_name = "" if engine.name == message.name else message.name
         self._base = ServedModel(engine.name, AnswerWriter(self._signature, message.site), shown_name=shown_name)
@@ -110,79 +111,78 @@ class ServingEngine:
         self._supervisor.note_progress(progress)
 
     @contextmanager
-    def follow(self, work: Work, content: dict[str, Any]) -> Iterator[EngineRequest]:
-        """As ``ManagedServer.follow``."""
-        traits = list_traits(content, work.ring.body_bytes)
-        followed = EngineRequest(work.ring.turn.cache_salt, content, traits, time.monotonic())
-        self.gate.add(followed)
-        try:
-            yield followed
-        finally:
-            self.gate.forget(followed)
-
-    @contextmanager
     def admit(
         self, work: Work, request: InferRequest, content: dict[str, Any], followed: EngineRequest
     ) -> Iterator[Admission]:
         """As ``ManagedServer.admit``."""
-        key = work.ring.key
+        key, keep_alive = work.ring.key, partial(self._keep_alive, work, request)
+        is_base = key == self._message.key
         # A new worker gets the adapters one by one, while the gateway already sends their requests.
         until = time.monotonic() + ADAPTER_S_MAX
         # A site ends a worker in which nothing runs if it has further copies, and would give them the suspects.
-        work.mark_running(followed.is_suspect)
+        work.mark_running(followed.standing is Standing.SUSPECT)
         try:
             self.gate.enter(
-                work,
-                followed,
-                partial(self._keep_alive, work, request),
-                lambda: key == self._message.key or self.adapters.is_ready(key) or time.monotonic() > until,
+                work, followed, keep_alive, lambda: is_base or self.adapters.is_ready(key) or time.monotonic() > until
             )
         finally:
             work.mark_running(False)
-        is_trial = followed.standing is Standing.SUSPECT
         with ExitStack() as ending:
             ending.callback(self.gate.leave)
             try:
-                model = self._prepare(work, request, content, ending)
+                held = self._spell(key, content)
+                ending.callback(self.note_answered, work, NOT_RUN)
+                if held is not None or not self._engine.mixes_adapters:
+                    self._turns.take(work, keep_alive)
+                model = self._take_model(held, content, ending)
+                self._engine.begin_request(id(work), content, followed.owner + model.salt)
                 followed.sent_at = time.monotonic()
-                yield Admission(model, followed.start, is_trial)
-            except Unreachable:
-                if self.has_lost(followed.start):
-                    self.gate.note_lost(followed)
-                raise
-            if is_trial:
-                self.gate.note_passed(followed)
+                yield Admission(model, followed.start)
+            except Unreachable as error:
+                if not self.has_lost(followed.start):
+                    raise
+                self.gate.note_lost(followed)
+                raise RequestLostByEngine(error) from None
 
-    def _prepare(self, work: Work, request: InferRequest, content: dict[str, Any], ending: ExitStack) -> ServedModel:
-        """Spell the request, and hold its adapter until ``ending`` is closed."""
-        key = work.ring.key
+    def _spell(self, key: bytes, content: dict[str, Any]) -> HeldAdapter | None:
         held = None if key == self._message.key else self.adapters.find(key)
         self._engine.prepare(content, None if held is None else held.adapter)
-        ending.callback(self.note_answered, work, NOT_RUN)
-        if held is not None or not self._engine.mixes_adapters:
-            self._turns.take(work, partial(self._keep_alive, work, request))
-        model = self._base
-        if held is not None:
-            self.adapters.take(held)
-            ending.callback(self.adapters.give_back, held)
-            writer = AnswerWriter(self._sign(held.message.name, held.message.version), self._message.site)
-            model = ServedModel(content["model"], writer, key, held.message.name)
-        self._engine.begin_request(id(work), content, work.ring.turn.cache_salt + model.salt)
-        return model
+        return held
+
+    def _take_model(self, held: HeldAdapter | None, content: dict[str, Any], ending: ExitStack) -> ServedModel:
+        """Hold a request's adapter in the engine until ``ending`` is closed."""
+        if held is None:
+            return self._base
+        self.adapters.take(held)
+        ending.callback(self.adapters.give_back, held)
+        writer = AnswerWriter(self._sign(held.message.name, held.message.version), self._message.site)
+        return ServedModel(content["model"], writer, held.message.key, held.message.name)
+
+    def _begin_trials(self, start: int) -> None:
+        start_thread("trials", hold_trials, self.gate, start, self.process.server, self._spell_trial, self.has_lost)
+
+    def _spell_trial(self, suspect: EngineRequest, content: dict[str, Any], ending: ExitStack) -> None:
+        content.pop(TAKES_BINARY, None)
+        model = self._take_model(self._spell(suspect.key, content), content, ending)
+        content["model"], salt = model.name_at_server, suspect.owner + model.salt
+        if self.software in READ_SALTS:
+            content |= add_salt(content, salt)
+        self._engine.begin_request(id(suspect), content, salt)
+        ending.callback(self._engine.end_request, id(suspect), has_run=True)
 
     def await_verdict(self, work: Work, request: InferRequest, followed: EngineRequest) -> None:
         """As ``ManagedServer.await_verdict``."""
         self.gate.await_verdict(work, followed, partial(self._keep_alive, work, request))
-        if followed.standing is Standing.CULPRIT:
-            raise EngineCrashed
-        if followed.is_suspect and not followed.has_begun:
+        if followed.standing is Standing.SUSPECT and not followed.has_begun:
             # The gateway takes a token for progress, and then gives the request to no other site's engine.
-            ran = RunStats(answer_tokens=1, server=self.process.server.label)
-            mark = {PRIME_SUSPECT: True} if followed.standing is Standing.PRIME_SUSPECT else {}
-            self._keep_alive(work, request, ran, **mark)
+            self._keep_alive(work, request, RunStats(answer_tokens=1, server=self.process.server.label))
 
-    def _keep_alive(self, work: Work, request: InferRequest, ran: RunStats = NOT_RUN, **more: bool) -> None:
-        self._base.writer.send(work, request, {"written": KEEPALIVE.decode(), **more}, ran, is_last=False)
+    def note_harmless(self, followed: EngineRequest) -> None:
+        """As ``ManagedServer.note_harmless``."""
+        self.gate.note_answered(followed)
+
+    def _keep_alive(self, work: Work, request: InferRequest, ran: RunStats = NOT_RUN) -> None:
+        self._base.writer.send(work, request, {"written": KEEPALIVE.decode()}, ran, is_last=False)
         work.wait_until_taken()
 
     def count_prompt(self, content: dict[str, Any]) -> int:

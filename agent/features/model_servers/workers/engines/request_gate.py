@@ -7,7 +7,6 @@ from typing import Final
 
 from agent.features.model_servers.logic.culprit_search import CulpritSearch, EngineRequest, Standing
 from agent.foundation.errors import Unreachable
-from agent.logic.serving.error_responses import EngineCrashed
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import SILENCE_S, Work
 
@@ -59,36 +58,48 @@ class RequestGate:
         Raises:
             Terminated: the request is over.
             Unreachable: it is to go to another site.
-            EngineCrashed: it is the culprit.
+            UsageError: as ``CrashQuarantine.check``.
         """
         held = HeldRequest(work, keep_alive)
         while True:
             with self._lock:
-                if request.standing is Standing.CULPRIT:
-                    raise EngineCrashed
-                is_open = self._is_open and time.monotonic() >= self._drain_until
-                if is_open and self.starts > request.lost_start and self._search.may_run(request) and is_ready():
-                    self._running += 1
-                    request.start, request.sent_at = self.starts, time.monotonic()
+                now = time.monotonic()
+                self._search.check(request, now)
+                is_open = self._is_open and now >= self._drain_until and not self._search.trials
+                if is_open and self.starts > request.lost_start and is_ready():
+                    self._admit(request)
                     return
                 if request.standing is Standing.FREE and (why := self._released.get(work.ring.key)):
                     raise Unreachable(why, mend="ask again")
                 self._lock.wait(LOOK_S)
             held.go_on_waiting()
 
+    def enter_trial(self, start: int) -> EngineRequest | None:
+        """Return the next suspect that this start of the engine is to try, if any. ``leave`` must follow."""
+        with self._lock:
+            if not (self.is_open_for(start) and self._search.trials):
+                return None
+            self._admit(suspect := self._search.trials[0])
+            return suspect
+
+    def _admit(self, request: EngineRequest) -> None:
+        self._running += 1
+        request.start, request.sent_at = self.starts, time.monotonic()
+
     def await_verdict(self, work: Work, request: EngineRequest, keep_alive: Callable[[], None]) -> None:
-        """Wait until a lost request is free, a suspect or the culprit; raises ``Terminated`` if it is over."""
+        """Wait until the end that has lost a request is judged; raises as ``enter``."""
         held = HeldRequest(work, keep_alive)
         while True:
             with self._lock:
                 if self._lock.wait_for(lambda: request.standing is not Standing.LOST, LOOK_S):
+                    self._search.check(request, time.monotonic())
                     return
             held.go_on_waiting()
 
-    def add(self, request: EngineRequest) -> None:
-        """As ``CulpritSearch.add``."""
+    def note_answered(self, request: EngineRequest) -> None:
+        """As ``CulpritSearch.note_answered``."""
         with self._lock:
-            self._search.add(request)
+            self._search.note_answered(request)
 
     def note_lost(self, request: EngineRequest) -> None:
         """As ``CulpritSearch.note_lost``."""
@@ -98,17 +109,12 @@ class RequestGate:
     def judge(self, crashed_at: float | None) -> None:
         """As ``CulpritSearch.judge``, for the start that has just ended."""
         with self._lock:
-            self._search.judge(self.starts, crashed_at)
+            self._search.judge(self.starts, crashed_at, time.monotonic())
 
-    def note_passed(self, request: EngineRequest) -> None:
+    def note_passed(self) -> None:
         """As ``CulpritSearch.note_passed``."""
         with self._lock:
-            self._search.note_passed(request)
-
-    def forget(self, request: EngineRequest) -> None:
-        """As ``CulpritSearch.forget``."""
-        with self._lock:
-            self._search.forget(request)
+            self._search.note_passed(time.monotonic())
 
     def is_open_for(self, start: int) -> bool:
         """Whether the engine that has started as this one in turn still takes requests."""
@@ -127,7 +133,6 @@ class RequestGate:
             self._drain_until = 0.0
             self._released.clear()
             self.starts += 1
-            self._search.note_restart()
             self._lock.notify_all()
 
     def close(self) -> None:

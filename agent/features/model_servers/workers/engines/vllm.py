@@ -6,7 +6,9 @@ from types import MappingProxyType
 from typing import Any, Final, NoReturn
 
 from agent.features.language.logic.answer_reading import read_count
+from agent.features.language.logic.api_limits import TEXTS_MAX
 from agent.features.language.logic.server_errors import ServerError
+from agent.features.language.logic.text_request import STOPS_MAX
 from agent.features.model_servers.drivers.model_server_client import ModelServer, Software
 from agent.features.model_servers.logic.encoder_spelling import spell_truncation
 from agent.features.model_servers.logic.engine_options import list_flags
@@ -89,6 +91,8 @@ class Vllm(GpuEngine):
         """As ``FolderEngine.list_variables``."""
         return super().list_variables() | {
             "VLLM_NO_USAGE_STATS": "1",
+            "VLLM_MAX_COMPLETION_PROMPTS": str(TEXTS_MAX),  # it also limits the texts of an encoder
+            "VLLM_MAX_STOP_STRINGS": str(STOPS_MAX),
             "VLLM_LOGGING_COLOR": "0",
             "VLLM_USE_RUST_FRONTEND": "0",  # its other HTTP server has routes and errors of its own
             "VLLM_ALLOW_RUNTIME_LORA_UPDATING": str(int(self.has_lora)),

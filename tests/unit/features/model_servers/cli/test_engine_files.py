@@ -10,7 +10,7 @@ import pytest
 
 from agent.cli.models.formats.model_format import Push
 from agent.cli.models.formats.registry import read_push_options
-from agent.cli.models.push_preparation import complete_options
+from agent.cli.models.push_preparation import complete_options, prepare_model
 from agent.cli.parser import parse
 from agent.features.model_servers.cli import engine_format
 from agent.features.model_servers.cli.engine_files import fetch_for_engine
@@ -91,6 +91,21 @@ def test_the_pooling_of_an_embedding_model_travels(folder):
     assert {"modules.json", "1_Pooling/config.json"} < names
     with pytest.raises(UsageError, match="only generates text"):
         prepare(folder, "--engine=transformers")
+
+
+def test_the_prefixes_of_the_push_reach_the_engine(folder):
+    name = "config_sentence_transformers.json"
+    (folder / "modules.json").write_text(json.dumps([{"path": ""}]))
+    (folder / name).write_text(json.dumps({"prompts": {"query": "old"}, "default_prompt_name": "query"}))
+    prepare(folder, "--engine=vllm", "--query-prefix=query: ", "--document-prefix=passage: ")
+    settings = json.loads((folder.with_name("unpacked") / name).read_text())
+    assert settings == {"prompts": {"query": "query: ", "document": "passage: "}, "default_prompt_name": "query"}
+
+
+def test_a_model_that_generates_text_takes_no_prefix(folder):
+    words = ["model", "push", str(folder), "--engine=vllm", "--query-prefix=query: "]
+    with pytest.raises(UsageError, match="--query-prefix does nothing"):
+        prepare_model(Push(None, read_push_options(parse(words)), ExitStack(), may_run_code=False))
 
 
 def test_a_folder_from_the_web_ui_is_known_by_the_name_that_it_had(folder):

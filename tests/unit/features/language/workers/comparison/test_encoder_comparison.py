@@ -149,7 +149,7 @@ def test_queries_and_documents_get_their_prefixes(bert, tmp_path, include_prompt
     modules = [Transformer(str(bert)), Pooling(16, "mean", include_prompt=include_prompt)]
     model = SentenceTransformer(modules=modules, prompts={"query": "find: ", "document": "a: "})
     encoder = check(saved(model, bert, tmp_path))
-    notes = {**order_of(tmp_path).notes, PROMPTS_NOTE: json.dumps(named_prompts(tmp_path, read_modules(tmp_path)))}
+    notes = {**order_of(tmp_path).notes, PROMPTS_NOTE: json.dumps(named_prompts(tmp_path, read_modules(tmp_path), {}))}
     tokenizer = EncoderTokenizer(notes, read_settings(notes))
     for name, encode in (("query", model.encode_query), ("passage", model.encode_document), (None, model.encode)):
         np.testing.assert_allclose(encoder.run(tokenizer.texts(TEXTS, None, name)), encode(TEXTS), atol=1e-4)

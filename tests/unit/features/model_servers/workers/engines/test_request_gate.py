@@ -15,8 +15,7 @@ from agent.workers.runtime.exceptions import Terminated
 
 def enter(gate, key=b"base", request=None):
     """Enter with a request that gives up instead of waiting."""
-    request = request or EngineRequest(os.urandom(4), {}, frozenset(), 0.0)
-    gate.add(request)
+    request = request or EngineRequest(b"shop", key, {"prompt": os.urandom(4).hex()})
     gate.enter(SimpleNamespace(ring=SimpleNamespace(key=key), is_over=True), request, print)
     return request
 
@@ -32,7 +31,7 @@ def test_a_request_that_an_engine_has_lost_waits_for_the_next_start():
     assert enter(gate, request=request).start == 2
 
 
-def test_the_suspects_of_a_crash_are_not_left_to_other_sites():
+def test_the_suspects_of_a_crash_are_not_left_to_other_sites_and_are_tried_first():
     gate = RequestGate()
     gate.open()
     other, prime = enter(gate), enter(gate)
@@ -45,7 +44,11 @@ def test_the_suspects_of_a_crash_are_not_left_to_other_sites():
         with pytest.raises(Terminated):
             enter(gate, request=request)
     gate.open()
-    gate.note_passed(enter(gate, request=other))
+    with pytest.raises(Terminated):
+        enter(gate)
+    assert (gate.enter_trial(1), gate.enter_trial(2)) == (None, other)
+    gate.note_passed()
+    enter(gate, request=other)
     with pytest.raises(EngineCrashed):
         enter(gate, request=prime)
 
