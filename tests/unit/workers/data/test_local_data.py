@@ -215,7 +215,8 @@ def test_only_text_depends_on_the_code_page(tmp_path: Path) -> None:
 
 def test_a_missing_package_is_named(tmp_path, monkeypatch) -> None:
     parquet(tmp_path / "visits")
-    monkeypatch.delitem(sys.modules, "agent.workers.data.parquet", raising=False)
+    for module in ("agent.workers.data.parquet", "agent.drivers.datasets.parquet_file"):
+        monkeypatch.delitem(sys.modules, module, raising=False)
     monkeypatch.setitem(sys.modules, "arro3.io", None)
     with pytest.raises(ConfigError, match="arro3.*" + re.escape(install_advice("train"))):
         read_local_data(LocalData(str(tmp_path / "visits")), CLASSES)
