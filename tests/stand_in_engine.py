@@ -6,7 +6,8 @@ stuck, tell what they were given, and restart within a second. Its command lines
 ``install_stand_in(folder, "vllm")`` returns the program for ``[engines.vllm]``. The words of an answer are
 ``adapter=RANK`` (0 for the base), ``gpus=0,1``, ``loaded=COUNT``, ``active=COUNT`` (adapters with requests),
 ``salt=SALT`` and ``cached=0|1``, and then ``word`` up to ``max_tokens``. A child process named ``stand-in-core`` stands
-for the engine's core, which fails when it takes up a prompt with ``POISON``. These variables change it:
+for the engine's core, which fails when it takes up a prompt with ``POISON``, and after 30 words for one with
+``LATE_CRASH``. These variables change it:
 
 - ``STAND_IN_LOAD_S``: how long it loads.
 - ``STAND_IN_TOKEN_S``: how long each word takes.
@@ -30,6 +31,7 @@ from typing import Any, NoReturn
 
 CORE = "stand-in-core"
 POISON = "poison"
+LATE_CRASH = "late-crash"
 CONTEXT = 4096
 STUCK_RANK = 7
 """As vLLM, it never ends the unloading of an adapter with this rank."""
@@ -295,6 +297,8 @@ class Handler(BaseHTTPRequestHandler):
         ]
         core.prompts.add(cache_key)
         words += ["word"] * ((request.get("max_tokens") or request.get("max_completion_tokens") or 0) - len(words))
+        if LATE_CRASH in str(prompt):
+            words[30:31] = [LATE_CRASH] * (len(words) > 30)
         usage = {"prompt_tokens": 3, "completion_tokens": len(words), "total_tokens": 3 + len(words)}
         if self.path == "/v1/embeddings":
             texts = prompt if isinstance(prompt, list) else [prompt]
@@ -311,6 +315,8 @@ class Handler(BaseHTTPRequestHandler):
         with self.core.schedule(self.adapter):
             for word in words:
                 time.sleep(float(os.environ.get("STAND_IN_TOKEN_S", "0")))
+                if word == LATE_CRASH:
+                    self.core.crash()
                 if self.core.is_dead:
                     return
                 yield f"{word} "

@@ -218,6 +218,9 @@ def tool_result(client, model):
     ]
     answer = client.ask(model, Question(messages, tools=[MEASURE]))
     assert (answer.text, answer.calls) == (parrots.REPORT, [])
+    if not isinstance(client, MessagesClient):  # its arguments are an object
+        call["function"]["arguments"] = ""
+        assert client.ask(model, Question(messages, tools=[MEASURE])).text == parrots.REPORT
 
 
 @feature("several calls in one answer", "tools")

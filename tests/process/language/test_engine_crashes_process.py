@@ -12,7 +12,7 @@ from daemon_cluster import that_met, wait_for
 from engine_sites import give_gpu
 
 from tests.stand_in_cuda import atoll_for_cuda, build_cuda
-from tests.stand_in_engine import POISON, install_stand_in
+from tests.stand_in_engine import LATE_CRASH, POISON, install_stand_in
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 CRASHED = "engine_crashed"
@@ -139,6 +139,18 @@ def test_one_culprit_does_not_condemn_its_batch_but_a_batch_of_culprits_is_pause
         assert outcomes == {(400, CRASHED), (429, "application_paused")}
         assert all(int(answer.headers["Retry-After"]) > 200 for answer in answers if answer.status_code == 429)
         assert count_ends([rack]) <= 4
+
+
+def test_a_crash_in_the_middle_of_an_answer_is_not_blamed_on_a_later_request(tmp_path):
+    with start_rack(tmp_path, load_s=2) as (rack, _), ThreadPoolExecutor() as threads:
+        for is_stream in (True, False):
+            culprit = threads.submit(ask, rack, f"shop-{is_stream}", LATE_CRASH, max_tokens=40, stream=is_stream)
+            time.sleep(1)  # it crashes after three seconds
+            assert ask(rack, "bank", max_tokens=40).status_code == 200
+            assert "error" in culprit.result().text
+            ends = count_ends([rack])
+            assert ask(rack, f"shop-{is_stream}", LATE_CRASH, max_tokens=40).json()["error"]["code"] == CRASHED
+            assert count_ends([rack]) == ends
 
 
 def test_the_culprit_does_not_reach_a_second_copy_at_the_same_site(tmp_path):

@@ -125,7 +125,10 @@ def _list_missing_compilers(kind: EngineKind, engine: EngineSection, installatio
 
 def _check_kernels(kind: EngineKind, installation: PythonInstallation) -> Finding | None:
     if not (wanted := installation.find_version("flashinfer_python")):
-        return None
+        return fine(
+            f"its Python lacks FlashInfer, which {kind.label} uses on NVIDIA GPUs",
+            f"install {kind.name} again with all that it requires",
+        )
     command = f"{installation.python} -m flashinfer"
     if kind is VLLM:  # its own command also knows for which CUDA there are kernels
         command = str(installation.python.with_name(kind.name))

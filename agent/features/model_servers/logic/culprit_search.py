@@ -1,10 +1,10 @@
 """Finds the request that has crashed an engine, without running it again.
 
 An engine runs many requests in one batch, and does not say which of them it could not handle. Most crashes come from an
-unusual parameter, or in the step in which the engine takes a request up. Such requests become suspects. When the engine
-is back, all but the prime suspect have a *trial*: each runs alone, up to its first token, also if its client has left.
-If none of them crashes the engine, the prime suspect is the culprit. It has no trial, because that would be its second
-crash. If a trial does, that request is a culprit, and the prime suspect has a trial too.
+unusual parameter, or in the step in which the engine takes a request up, so such requests are the first suspects. When
+the engine is back, all but the prime suspect have a *trial*: each runs alone, also if its client has left. If none of
+them crashes the engine, the prime suspect is the culprit. It has no trial, because that would be its second crash. If a
+trial does, that request is a culprit, and the prime suspect has a trial too.
 
 The end of an engine that was killed, or that hangs, is nobody's fault, unless one of its requests was lost before.
 """
@@ -140,16 +140,18 @@ class CulpritSearch:
             unusual = len(request.traits - self._harmless)
             return has_record, unusual, request.sent_at > taken_up_at, request.fingerprint in self._lost_before
 
-        suspects = [request for request in possible if any(list_signs(request)) or len(possible) == 1]
-        if not suspects:
-            return
-        *others, self._prime = sorted(suspects, key=lambda request: (list_signs(request), request.sent_at))
-        # A request with tokens has passed what a trial would test.
-        others = [request for request in others if not request.has_begun][1 - SUSPECTS_MAX :]
-        self._untried = [request for request in others if self._is_like(request, self._prime, now)]
-        self.trials = [request for request in others if request not in self._untried]
-        for request in (*others, self._prime):
+        suspects = sorted(possible, key=lambda request: (list_signs(request), request.sent_at))[-SUSPECTS_MAX:]
+        for request in suspects:
             request.standing = Standing.SUSPECT
+        *others, prime = suspects
+        has_record, unusual, *_ = list_signs(prime)
+        if has_record and not unusual and len(possible) > len(suspects):
+            # One wrong verdict must not lead to the next, and so to the pause of an innocent application.
+            self.trials = suspects
+            return
+        self._prime = prime
+        self._untried = [request for request in others if self._is_like(request, prime, now)]
+        self.trials = [request for request in others if request not in self._untried]
         self._end_trials(now)
 
     def _is_like(self, request: EngineRequest, prime: EngineRequest, now: float) -> bool:
@@ -167,7 +169,7 @@ class CulpritSearch:
         if self._prime is not None:
             self.trials += [self._prime, *self._untried]
             self._prime = None
-        for request in [request for request in self.trials if request.has_begun or self._is_refused(request, now)]:
+        for request in [request for request in self.trials if self._is_refused(request, now)]:
             request.standing = Standing.FREE
             self.trials.remove(request)
 

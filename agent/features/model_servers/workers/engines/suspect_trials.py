@@ -1,4 +1,4 @@
-"""Runs the suspects of a crash one by one, up to their first token (``logic/culprit_search.py``)."""
+"""Runs the suspects of a crash one by one (``logic/culprit_search.py``)."""
 
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -17,6 +17,8 @@ from agent.foundation.errors import AtollError
 
 TRIAL_S_MAX: Final = 300.0
 """Time for the longest prompt. All other requests wait meanwhile."""
+TRIAL_TOKENS_MAX: Final = 256
+"""Seconds on a GPU, and enough for a crash that comes in the middle of an answer."""
 
 Spell = Callable[[EngineRequest, dict[str, Any], ExitStack], object]
 """Spells the content for the engine, and holds what it needs until the stack is closed."""
@@ -41,12 +43,16 @@ def hold_trials(
 def _run_alone(suspect: EngineRequest, server: ModelServer, spell: Spell) -> None:
     content = deepcopy(dict(suspect.content))
     if "messages" in content or "prompt" in content:
-        content.pop("max_completion_tokens", None)
-        content["max_tokens"] = 1
+        wanted = content.pop("max_completion_tokens", None) or content.get("max_tokens")
+        content["max_tokens"] = _limit_tokens(wanted)
     if content.get("min_tokens"):
-        content["min_tokens"] = 1
+        content["min_tokens"] = _limit_tokens(content["min_tokens"])
     with ExitStack() as ending:
         spell(suspect, content, ending)
         path = choose_path(content.pop("task", ""), content)
         with server.connect(TRIAL_S_MAX) as connection:
             connection.ask("POST", path, orjson.dumps(content)).read(ANSWER_BYTES_MAX)
+
+
+def _limit_tokens(wanted: object) -> int:
+    return min(wanted, TRIAL_TOKENS_MAX) if isinstance(wanted, int) else TRIAL_TOKENS_MAX

@@ -89,6 +89,7 @@ COMPLETE = {"bin/gcc", HEADERS, TESTED, "flashinfer_python-0.7.6", CUBIN, JIT_CA
         ({TESTED}, "advice", "its Python has no package vllm"),
         ({"bin/gcc"}, "PROBLEM", "its sandbox finds no gcc"),
         ({HEADERS, "include/python3.13/Python.h"}, "PROBLEM", "apt install python3.14-dev"),
+        ({"flashinfer_python-0.7.6"}, "advice", "lacks FlashInfer"),
         ({CUBIN}, "advice", "bin/vllm download-kernels"),
         ({CUBIN, "flashinfer_cubin-0.6.0"}, "PROBLEM", "does not load beside flashinfer_cubin 0.6.0"),
     ],
@@ -101,6 +102,6 @@ def test_it_checks_what_an_engine_needs_on_a_gpu(monkeypatch, tmp_path, changed,
 
 def test_sglang_also_needs_a_compiler_for_cxx_which_the_operator_may_name(monkeypatch, tmp_path) -> None:
     monkeypatch.setattr(engine_checks, "COMPILER_PATH", str(tmp_path / "nowhere"))
-    program = install(tmp_path, "sglang", {"bin/gcc", "bin/g++-14", HEADERS, f"sglang-{SGLANG.tested_version}"})
+    program = install(tmp_path, "sglang", COMPLETE ^ {"bin/g++-14", TESTED, f"sglang-{SGLANG.tested_version}"})
     assert "finds no c++" in check(monkeypatch, "sglang", EngineSection(program), ("0",)).evidence
     assert check(monkeypatch, "sglang", EngineSection(program, variables=("CXX=g++-14",)), ("0",)).word == "ok"

@@ -45,10 +45,10 @@ def verdicts(search, *requests):
     return [*map(judge, requests)]
 
 
-def test_requests_that_the_engine_had_taken_up_or_got_after_the_crash_are_free(search):
-    requests = [make(0), make(1, has_begun=True), make(2), make(4, seed=1)]
+def test_a_request_that_came_after_the_crash_is_no_suspect(search):
+    requests = [make(2), make(4, seed=1)]
     end(search, requests, crashed_at=3)
-    assert verdicts(search, *requests) == [FREE, FREE, CULPRIT, FREE]
+    assert verdicts(search, *requests) == [CULPRIT, FREE]
 
 
 def test_the_unusual_request_is_convicted_without_running_again_when_the_others_pass(search):
@@ -76,19 +76,27 @@ def test_an_application_that_had_a_culprit_is_suspected_first(search):
     assert search.trials == [innocent]
 
 
-def test_a_crash_in_the_middle_of_a_stream_is_not_blamed_on_an_earlier_request(search):
+def test_a_crash_in_the_middle_of_an_unusual_stream_is_not_blamed_on_an_earlier_request(search):
     earlier, stream = make(1, owner=b"bank"), make(2, has_begun=True, min_tokens=5)
     end(search, [earlier, stream], crashed_at=3)
+    pass_trials(search)
     assert verdicts(search, earlier, stream) == [FREE, CULPRIT]
 
 
-def test_an_ordinary_stream_is_convicted_when_its_client_repeats_it_and_the_engine_crashes_again(search):
-    earlier, stream = make(1, owner=b"bank"), make(2, has_begun=True)
-    end(search, [earlier, stream], crashed_at=3)
-    assert verdicts(search, earlier, stream) == [FREE, FREE]
-    end(search, [earlier, again := make(2, has_begun=True)], crashed_at=3, start=2)
+def test_a_crash_in_the_middle_of_an_ordinary_stream_is_not_blamed_on_a_later_request(search):
+    stream, later = make(1, has_begun=True), make(2, owner=b"bank")
+    end(search, [stream, later], crashed_at=3)
+    fail_trial(search, start=2)
     pass_trials(search)
-    assert verdicts(search, earlier, again) == [FREE, CULPRIT]
+    assert verdicts(search, stream, later) == [CULPRIT, FREE]
+
+
+def test_at_a_busy_engine_one_wrong_verdict_does_not_lead_to_a_pause(search):
+    for start in range(1, 6):
+        hidden, batch = make(0), [make(100 * start + number, owner=b"bank") for number in range(20)]
+        end(search, [hidden, *batch], crashed_at=999, start=start)
+        pass_trials(search)
+        assert verdicts(search, *batch).count(FREE) == len(batch) - (start == 1)
 
 
 def test_only_the_same_request_shares_a_verdict(search):
