@@ -45,7 +45,11 @@ def count_ends(sites):
 
 def wait_until_back(sites):
     """After a crash, a model may be shown as failing until it has answered again."""
-    wait_for(lambda: {site.model("parrot", "1")["state"] for site in sites} <= {"ready", "failing"}, 120, of=sites)
+
+    def is_back(site):
+        return ask(site, "probe").status_code == 200 and site.model("parrot", "1")["state"] == "ready"
+
+    wait_for(lambda: all(map(is_back, sites)), 120, of=sites)
 
 
 @pytest.mark.parametrize("is_stream", [False, True])

@@ -84,6 +84,18 @@ def drop_forbidden_tools(request: dict[str, Any]) -> None:
             request.pop(name, None)
 
 
+def fill_empty_arguments(request: dict[str, Any]) -> None:
+    """Clients that join the pieces of a streamed call without parameters get an empty text, which engines refuse."""
+    messages = request.get("messages")
+    for message in messages if isinstance(messages, list) else ():
+        match message:
+            case {"tool_calls": list(calls)}:
+                for call in calls:
+                    match call:
+                        case {"function": {"arguments": ""} as function}:
+                            function["arguments"] = "{}"
+
+
 def offer_only_named_tool(request: dict[str, Any]) -> bool:
     """If ``tool_choice`` is an object, keep only the tool that it names, and return True.
 

@@ -17,7 +17,7 @@ import orjson
 
 from agent.drivers.model_files.safetensors_files import read_header
 from agent.features.language.logic.answer_reading import read_count
-from agent.features.language.logic.requested_tools import drop_forbidden_tools
+from agent.features.language.logic.requested_tools import drop_forbidden_tools, fill_empty_arguments
 from agent.features.language.logic.server_errors import ServerError, read_error_response
 from agent.features.language.logic.text_request import check_begun_json
 from agent.features.model_servers.drivers.model_archive import ADAPTER_WEIGHTS
@@ -249,6 +249,7 @@ class GpuEngine(FolderEngine):
         if "documents" in request and self.task == GENERATE and "documents" not in self.chat_templates:
             raise UsageError("documents are not supported for this model", why="its chat template would ignore them")
         drop_forbidden_tools(request)
+        fill_empty_arguments(request)
         self._tools.check(request)
         if request.get("tools") and not self._has_tool_parser:
             raise UsageError(

@@ -140,7 +140,6 @@ class Sglang(GpuEngine):
         if ends_with_answer(request):
             _spell_last_answer(request)
         offer_only_named_tool(request)
-        _fill_empty_arguments(request)
         super().prepare(request, adapter)
         if "seed" in request and request.get("temperature") != 0 and not self._applies_seed:
             raise UsageError(
@@ -204,18 +203,6 @@ class Sglang(GpuEngine):
         if error is not None and error.status >= SERVER_ERROR:
             raise Unreachable("SGLang has failed", why=error.message)
         return error
-
-
-def _fill_empty_arguments(request: dict[str, Any]) -> None:
-    """Clients that join the pieces of a streamed call without parameters get an empty text, which SGLang refuses."""
-    messages = request.get("messages")
-    for message in messages if isinstance(messages, list) else ():
-        match message:
-            case {"tool_calls": list(calls)}:
-                for call in calls:
-                    match call:
-                        case {"function": {"arguments": ""} as function}:
-                            function["arguments"] = "{}"
 
 
 def _spell_last_answer(request: dict[str, Any]) -> None:

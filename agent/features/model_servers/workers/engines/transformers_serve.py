@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import psutil
 
-from agent.features.language.logic.requested_tools import drop_forbidden_tools
+from agent.features.language.logic.requested_tools import drop_forbidden_tools, fill_empty_arguments
 from agent.features.language.logic.text_request import read_number, read_template_options
 from agent.features.model_servers.drivers.model_server_client import Software
 from agent.features.model_servers.logic.engine_options import list_flags
@@ -103,6 +103,7 @@ class TransformersServe(FolderEngine):
         check_task({"task": task if task in (EMBED, RERANK) else GENERATE}, self.task)
         self.spell_roles(request)
         drop_forbidden_tools(request)
+        fill_empty_arguments(request)
         self._model.check(request)
         _refuse_field(request, "continue_final_message", neutral=False, why="cannot continue a message")
         _refuse_field(request, "add_generation_prompt", neutral=True, why="always begins a new message")

@@ -15,7 +15,11 @@ from agent.features.language.logic.encoder_request import (
     TRUNCATION_KEYS,
     read_truncation,
 )
-from agent.features.language.logic.requested_tools import drop_forbidden_tools, offer_only_named_tool
+from agent.features.language.logic.requested_tools import (
+    drop_forbidden_tools,
+    fill_empty_arguments,
+    offer_only_named_tool,
+)
 from agent.features.language.logic.text_request import check_begun_json, read_template_options
 from agent.features.model_servers.drivers.gguf_header import GgufHeader, read_header, task_of
 from agent.foundation.errors import Malformed, UsageError
@@ -106,6 +110,7 @@ class LlamaServerModel:
             request["repeat_penalty"] = request.pop("repetition_penalty")
         check_begun_json(given)
         drop_forbidden_tools(request)
+        fill_empty_arguments(request)
         if offer_only_named_tool(request):
             request["tool_choice"] = "required"  # it takes any object for "auto"
         pictures = [*_pictures(request)]
