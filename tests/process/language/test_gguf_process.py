@@ -223,9 +223,11 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(sites: list[
             server.resume()
         status, _, text = asked.result()
     assert (status, "has crashed the model's engine" in text) == (400, True), text
-    assert expected in ask(chosen, "phi")[2]
+    assert expected in ask(chosen, "phi", prompt=PROMPT, seed=1)[2]  # the same request would be refused
     for site, server in servers.items():
         assert (server_of(site, "phi:1") == server) == (site is not chosen)
+    # Three failures in a row may have ejected the site, which then is failing until it has answered.
+    wait_for(lambda: ask(chosen, "phi", prompt=PROMPT, seed=1)[:2] == (200, chosen.name), 60, of=sites)
     wait_until_ready(sites, "phi", WITH)
 
     # The server fails to start again, so the site checks the files and fetches the damaged one.
