@@ -88,12 +88,11 @@ def fill_empty_arguments(request: dict[str, Any]) -> None:
     """Clients that join the pieces of a streamed call without parameters get an empty text, which engines refuse."""
     messages = request.get("messages")
     for message in messages if isinstance(messages, list) else ():
-        match message:
-            case {"tool_calls": list(calls)}:
-                for call in calls:
-                    match call:
-                        case {"function": {"arguments": ""} as function}:
-                            function["arguments"] = "{}"
+        calls = message.get("tool_calls") if isinstance(message, dict) else None
+        for call in calls if isinstance(calls, list) else ():
+            function = call.get("function") if isinstance(call, dict) else None
+            if isinstance(function, dict) and function.get("arguments") == "":
+                function["arguments"] = "{}"
 
 
 def offer_only_named_tool(request: dict[str, Any]) -> bool:
