@@ -98,7 +98,7 @@ class CulpritSearch:
         """As ``CrashQuarantine.check``."""
         self._quarantine.check(request.owner.hex(), b"", lambda: request.fingerprint, now)
 
-    def note_answered(self, request: EngineRequest) -> None:
+    def note_harmless(self, request: EngineRequest) -> None:
         """Learn from a request that the engine has answered."""
         if len(self._harmless) < TRAITS_MAX:
             self._harmless |= request.traits

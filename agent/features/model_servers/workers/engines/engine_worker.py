@@ -179,7 +179,7 @@ class ServingEngine:
 
     def note_harmless(self, followed: EngineRequest) -> None:
         """As ``ManagedServer.note_harmless``."""
-        self.gate.note_answered(followed)
+        self.gate.note_harmless(followed)
 
     def _keep_alive(self, work: Work, request: InferRequest, ran: RunStats = NOT_RUN) -> None:
         self._base.writer.send(work, request, {"written": KEEPALIVE.decode()}, ran, is_last=False)

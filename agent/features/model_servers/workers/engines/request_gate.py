@@ -96,10 +96,10 @@ class RequestGate:
                     return
             held.go_on_waiting()
 
-    def note_answered(self, request: EngineRequest) -> None:
-        """As ``CulpritSearch.note_answered``."""
+    def note_harmless(self, request: EngineRequest) -> None:
+        """As ``CulpritSearch.note_harmless``."""
         with self._lock:
-            self._search.note_answered(request)
+            self._search.note_harmless(request)
 
     def note_lost(self, request: EngineRequest) -> None:
         """As ``CulpritSearch.note_lost``."""

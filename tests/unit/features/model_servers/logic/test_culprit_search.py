@@ -52,7 +52,7 @@ def test_a_request_that_came_after_the_crash_is_no_suspect(search):
 
 
 def test_the_unusual_request_is_convicted_without_running_again_when_the_others_pass(search):
-    search.note_answered(make(0, seed=5))
+    search.note_harmless(make(0, seed=5))
     unusual, first, second = make(1, top_k=9), make(2, seed=6), make(3)
     end(search, [second, unusual, first], crashed_at=4)
     assert (search.trials, verdicts(search, unusual)) == ([first, second], [Standing.SUSPECT])
