@@ -291,9 +291,14 @@ def broken_stream(trial):
 
 
 def crash(trial):
+    """An engine's only request is blamed for its crash and refused from then on, so no other check sends that one."""
     trial.begin(0)
     trial.check_healthy()
     with trial.counted_as("BACKEND"):
+        if trial.kind.settings == "engine":
+            response = trial.interrupt(chat("Goodbye"), signal.SIGSEGV, in_stream=False)
+            assert (response.status_code, response.json()["error"]["code"]) == (400, "engine_crashed"), response.text
+            return
         if trial.kind.needs_upstream:
             response = trial.ask(chat("crash"))
         else:
