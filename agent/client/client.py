@@ -194,9 +194,9 @@ class Client:
     def events(self, stream: str, *, after: int = 0) -> "DataFrame":
         """Return the events of a stream that this site still has, or those after the event with this id."""
         require_feature("streams", "the client cannot read events")
-        from agent.features.streams.cli.watch import newest_id, read_events  # noqa: PLC0415 - an optional feature
+        from agent.features.streams.cli.watch import read_kept_events  # noqa: PLC0415 - an optional feature
 
-        return frames.events(read_events(self._site, stream, int(after), until=newest_id(self._site, stream)))
+        return frames.events(read_kept_events(self._site, stream, int(after)))
 
     def watch(self, stream: str, *, after: int | None = None) -> Generator[dict[str, Any], None, None]:
         """Yield a stream's events without end, from this call on or after an id, also across restarts of the site."""

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 from daemon_cluster import ATOLL, ROOT, found, running, scratch, wait_for
 
-from agent.client import Client, Refused
+from agent.client import Client, NotFound, Refused
 from tests.mosquitto import Mosquitto
 
 pytestmark = pytest.mark.process
@@ -172,6 +172,9 @@ def test_the_python_client_reads_the_kept_events(shop):
     assert [answer["n"] for answer in events["answer"]] == [*range(1001)]
     assert events["at"][0].timestamp() == pytest.approx(shop.got.events()[0]["at"], abs=0.002)
     assert client.events("flow", after=events["id"].max()).empty
+    with pytest.raises(NotFound, match="no longer has all events after 1;"):
+        client.events("flow", after=1)
+    assert "no longer has" in shop.site.cli("stream", "watch", "flow", "--after=1", "--count=2", ok=False).stdout
     with closing(client.watch("flow", after=events["id"][4])) as watched:
         assert next(watched)["answer"]["n"] == 5
     token = client.run("app token create", "notebook", scope=["read", "events:flow"])["token"]

@@ -113,7 +113,7 @@ class Applications:
             if response.status != 200:
                 raise HTTPException(response.status)
             for line in response:
-                if line.startswith(b"data: ") and line.endswith(b"\n"):
+                if line.startswith(b'data: {"id"') and line.endswith(b"\n"):
                     yield json.loads(line.removeprefix(b"data: "))
                 elif line.startswith(b":"):
                     yield None

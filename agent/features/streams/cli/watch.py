@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 from agent.cli.models.gateway_request import gateway_response
 from agent.cli.shared.output import clean, utc
+from agent.features.streams.logic.gaps import GAP, describe_gap
 from agent.foundation.errors import AtollError, NotFound, Refused, Unreachable
 
 LINE_BYTES_MAX = 128 << 10
@@ -23,21 +24,35 @@ _NOT_LISTED = ("id", "site", "stream", "at", "source", "event", "model", "versio
 
 
 def watch(args: argparse.Namespace) -> int:
-    """Print one line for each event."""
+    """Print one line for each event, and fail if some were lost."""
     args.residency = ()
+    has_gap = False
     with closing(read_events(args, args.name, args.after, tell=partial(print, file=sys.stderr))) as events:
         for event in islice(events, args.count):
             print(json.dumps(event) if args.json else clean(_line(event)), flush=True)
-    return 0
+            has_gap |= event["event"] == GAP
+    return int(has_gap)
 
 
 def _line(event: dict[str, Any]) -> str:
+    if event["event"] == GAP:
+        return describe_gap(event)
     details = (
         f"{key}={value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)}"
         for key, value in event.items()
         if key not in _NOT_LISTED
     )
     return f"{utc(event['at'], with_seconds=True)}  {event['source']}  {event['event']:<7}  {' '.join(details)}"
+
+
+def read_kept_events(args: argparse.Namespace, stream: str, after: int) -> Iterator[dict[str, Any]]:
+    """Yield the past events after an id, or raise ``NotFound`` if some of them are lost."""
+    for event in read_events(args, stream, after, until=newest_id(args, stream)):
+        if event["event"] == GAP:
+            raise NotFound(
+                describe_gap(event), mend="ask for the events after that id, or after 0 for all that are kept"
+            )
+        yield event
 
 
 def newest_id(args: argparse.Namespace, stream: str) -> int:

@@ -58,7 +58,12 @@ CREATE TABLE IF NOT EXISTS events (
     id INTEGER PRIMARY KEY, stream TEXT, sink TEXT, label TEXT, running_s REAL, checksum INTEGER, body BLOB);
 CREATE INDEX IF NOT EXISTS by_stream ON events (stream);
 CREATE INDEX IF NOT EXISTS by_sink ON events (sink);
+CREATE TABLE IF NOT EXISTS lost (stream TEXT PRIMARY KEY, id INTEGER) WITHOUT ROWID;
+CREATE TRIGGER IF NOT EXISTS note_loss AFTER DELETE ON events BEGIN
+    INSERT INTO lost VALUES (old.stream, old.id) ON CONFLICT (stream) DO UPDATE SET id = max(id, excluded.id);
+END;
 """
+"""``lost`` has each stream's newest deleted event. Its row without a name says where the file's knowledge begins."""
 FILE_NAME: Final = "outbox.db"
 FORMAT: Final = StoreFormat(
     version=0,
@@ -69,6 +74,7 @@ FORMAT: Final = StoreFormat(
     is_exclusive=True,
 )
 _COUNT_WAITING: Final = "SELECT sink, count(*) FROM events WHERE sink > '' GROUP BY sink"
+_NOTE_BEGINNING: Final = "INSERT OR IGNORE INTO lost SELECT '', coalesce(min(id) - 1, ?) FROM events"
 _MARK_TAKEN: Final = "UPDATE events SET sink = '' WHERE sink = ? AND id <= ?"
 
 LabelledStream: TypeAlias = tuple[str, Sequence[str]]
@@ -179,6 +185,12 @@ class Outbox:
                 self._synced_id = self._last_id
             return events
 
+    def lost_until(self, stream: str) -> int:
+        """Return an id after which the outbox has all events of a stream."""
+        with self._opened() as database:
+            query = "SELECT CAST(max(id) AS INTEGER) FROM lost WHERE stream IN ('', ?)"
+            return database.execute(query, (stream,)).fetchone()[0] or 0
+
     def latest(
         self, stream: str, label: Sequence[str], before: int | None, is_wanted: Callable[[bytes], bool], count: int
     ) -> list[bytes]:
@@ -288,10 +300,12 @@ class Outbox:
             last_id, running_s = newest.fetchone() or (0, 0.0)
             _select(database, "id = ?", last_id)  # a damaged id must not be continued
             self.waiting = Counter(dict(database.execute(_COUNT_WAITING)))
+            self._last_id = max(self._last_id, last_id, self._reserved, self._clock_id())
+            with database:
+                database.execute(_NOTE_BEGINNING, (self._last_id,))
         except BaseException:
             database.close()
             raise
-        self._last_id = max(self._last_id, last_id, self._reserved, self._clock_id())
         self._database, self._started_at = database, self._monotonic_s() - (running_s or 0.0)
         return database
 

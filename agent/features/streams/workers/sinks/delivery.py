@@ -24,6 +24,7 @@ from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.state_files import read_state_file, replace_file, require_type
 from agent.features.streams.drivers.outbox import BATCH_EVENTS_MAX, BYTES_MAX, Event, LabelledStream, Outbox
+from agent.features.streams.logic.gaps import GAP, make_gap
 from agent.features.streams.settings.sections import SinkSection
 from agent.features.streams.workers.sinks.connections import MqttSink, WebhookSink, connect
 from agent.features.streams.workers.sinks.mqtt_status import SourceStatus, Statuses
@@ -265,13 +266,21 @@ class Delivery:
             await response.write(b"id: %d\n\n" % last_id)  # so that it can, even before its first event
             written_at, told = monotonic_s(), set[bytes]()
             is_behind = "Last-Event-ID" in request.headers  # the first comment tells it that it has caught up
+            stream = request.match_info["name"]
+            # The id 0 asks for all that is kept, which leaves no gap.
+            known_loss = 0 if last_id else await self._stored(self._outbox.lost_until, stream)
             while True:
                 if "status" in request.query:
-                    before, told = told, set(self._status_messages(request.match_info["name"]))
+                    before, told = told, set(self._status_messages(stream))
                     for message in sorted(told - before):
                         await response.write(message)
                 added = self._added
-                events = await self._stored(self._outbox.after, request.match_info["name"], last_id)
+                events = await self._stored(self._outbox.after, stream, last_id)
+                lost_until = await self._stored(self._outbox.lost_until, stream)
+                if lost_until > max(last_id, known_loss):
+                    gap = make_gap(self._site, stream, last_id, lost_until)
+                    await response.write(b"event: %b\ndata: %b\n\n" % (GAP.encode(), orjson.dumps(gap)))
+                    known_loss = lost_until
                 if events or is_behind or monotonic_s() - written_at >= IDLE_S:
                     await response.write(b"".join(b"id: %d\ndata: %b\n\n" % (e.id, e.body) for e in events) or b":\n")
                     written_at, is_behind = monotonic_s(), is_behind and bool(events)

@@ -152,3 +152,30 @@ def test_an_event_that_has_lost_its_residency_is_not_delivered(tmp_path):
         database.executescript("UPDATE events SET label = NULL")
     with closing(Outbox(tmp_path)) as outbox, pytest.raises(StoreFault, match="residency"):
         outbox.next_batch("shop")
+
+
+def test_the_outbox_knows_after_which_id_it_has_all_events_of_a_stream(tmp_path):
+    with closing(Outbox(tmp_path, BYTES_MIN)) as outbox:
+        beginning = outbox.last_id()
+        fill(outbox, range(3))
+        assert outbox.lost_until("visitors") == beginning
+        fill(outbox, range(3, 1500))
+    with closing(Outbox(tmp_path)) as outbox:
+        assert outbox.lost_until("visitors") == outbox.after("visitors", 0)[0].id - 1 > beginning
+        assert outbox.lost_until("other") == beginning
+        newest = outbox.last_id()
+    (tmp_path / "outbox.db").unlink()
+    with closing(Outbox(tmp_path)) as outbox:
+        assert outbox.lost_until("other") >= newest
+
+
+def test_a_file_that_has_noted_no_losses_is_complete_only_from_its_first_event(tmp_path):
+    with closing(Outbox(tmp_path)) as outbox:
+        fill(outbox, range(3))
+        first, second, _ = outbox.after("visitors", 0)
+    with closing(sqlite3.connect(tmp_path / "outbox.db")) as database, database:
+        database.executescript("DROP TRIGGER note_loss; DROP TABLE lost")
+        database.execute("DELETE FROM events WHERE id = ?", (first.id,))
+    with closing(Outbox(tmp_path)) as outbox:
+        assert outbox.lost_until("visitors") == first.id
+        assert outbox.after("visitors", 0)[0] == second
