@@ -309,6 +309,18 @@ def test_a_teacher_labels_texts_and_its_own_calls_are_not_kept(shop):
     assert samples(shop, "texts") == samples(shop, "texts", "model") == []
 
 
+def test_feedback_finds_its_request_after_a_restart(shop):
+    configure(shop, samples_per_day=0)
+    shop.cli("reload")
+    ask(shop, "mood", b"just before", request_id="held")
+    wait_for(lambda: feedback(shop, "mood", "held", "neither")[0] == 400, 60, "the worker has the request", [shop])
+    shop.stop()
+    shop.start().wait_ready()
+    wait_for(lambda: feedback(shop, "mood", "held", "bad")[0] == 200, 60, "the feedback is taken", [shop])
+    assert shop.json("dataset", "forget", "texts", "--request", "held")["waiting"] == 1
+    assert files_with(shop, b"just before") == []
+
+
 def test_requests_wait_through_a_kill_for_labels_from_a_file_and_then_silence_counts(shop, tmp_path):
     def counts():
         return shop.get("/1/samples")["datasets"]["texts"]

@@ -18,7 +18,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.features.learning.daemon.comparisons import follow_comparisons, may_look_back
 from agent.features.learning.daemon.journal_keeping import JournalKeeper
 from agent.features.learning.logic.learning_messages import STATUS_REQUEST, CaseCounts, LearningSettings
-from agent.features.learning.logic.learning_routes import EXPIRE_PATH, REPEAT_PATH
+from agent.features.learning.logic.learning_routes import EXPIRE_PATH, HOLD_PATH, REPEAT_PATH
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import JobId
 from agent.logic.identity.claims import is_name
@@ -35,6 +35,8 @@ EXPIRE_AGAIN_S = 300.0
 """For data sets that have left the settings; as often as for the others."""
 LINGER_S = 3.0
 """A worker that runs only for a call stays this long, because an erasure makes several."""
+HOLD_S_MAX = 15.0
+"""A fifth of the time that the service has to stop."""
 
 _log = logging.getLogger("atoll.learning")
 
@@ -121,7 +123,12 @@ class LearningSupervisor(WorkerClient):
         await PooledEvidence(self._core, lambda: self.status, self._elsewhere).run()
 
     async def close(self) -> None:
-        """Stop the worker for good."""
+        """Stop the worker for good, once it has stored the requests that wait for feedback."""
+        if self.worker.process is not None:
+            try:
+                await asyncio.wait_for(self.call("POST", HOLD_PATH), HOLD_S_MAX)
+            except (AtollError, TimeoutError):
+                _log.warning("not all requests that wait for feedback were stored before the stop")
         await self.worker.close()
         await super().close()
 

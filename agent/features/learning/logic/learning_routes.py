@@ -19,6 +19,8 @@ REPEAT_PATH: Final = "/repeat"
 """The control process posts the journal of erasures here, for the samples that are locked."""
 EXPIRE_PATH: Final = "/expire"
 """A post deletes the old samples of data sets that have left the settings."""
+HOLD_PATH: Final = "/hold"
+"""A post puts the requests that wait in memory on disk, before the site stops."""
 
 
 class SampleRoute(Enum):

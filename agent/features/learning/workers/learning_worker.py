@@ -31,7 +31,7 @@ from agent.features.learning.logic.learning_messages import (
     TappedRequest,
     TappedRequests,
 )
-from agent.features.learning.logic.learning_routes import DRIFT_PATH, FEEDBACK_PATH, REQUESTS_PATH
+from agent.features.learning.logic.learning_routes import DRIFT_PATH, FEEDBACK_PATH, HOLD_PATH, REQUESTS_PATH
 from agent.features.learning.workers.alarm_teaching import alarms_route
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.device_readings import device_route
@@ -40,7 +40,7 @@ from agent.features.learning.workers.feedback import take_feedback
 from agent.features.learning.workers.local_models import LocalModels
 from agent.features.learning.workers.monitor import Monitor
 from agent.features.learning.workers.observations import Observation, read_observations
-from agent.features.learning.workers.pending_feedback import RECENT_S, RecentRequests, settle, wait_on_disk
+from agent.features.learning.workers.pending_feedback import RECENT_S, RecentRequests, hold_recent, settle, wait_on_disk
 from agent.features.learning.workers.review_routes import ReviewRoutes
 from agent.features.learning.workers.sample_routes import SampleRoutes
 from agent.features.learning.workers.teacher import Teacher
@@ -105,6 +105,7 @@ class LearningWorker:
         routes = [
             web.post(REQUESTS_PATH, self._requests),
             web.post(FEEDBACK_PATH, self._feedback),
+            web.post(HOLD_PATH, self._hold),
             web.get(DRIFT_PATH, self._drift),
             device_route(self.collectors),
             *SampleRoutes(self.collectors, self._recent, erasures.open_all).routes(),
@@ -178,6 +179,12 @@ class LearningWorker:
             async with self._turn:
                 has_more = settle(collector, wall_s())
             await asyncio.sleep(0)
+
+    async def _hold(self, _: web.Request) -> web.Response:
+        for collector in self.collectors.values():
+            with _reporting(collector, "waiting"):
+                await hold_recent(collector, self._recent)
+        return answer({})
 
     async def _drift(self, request: web.Request) -> web.Response:
         monitor = self._monitors.get(request.match_info["name"])

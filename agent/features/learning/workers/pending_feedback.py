@@ -1,5 +1,7 @@
 """Requests that wait for feedback: for an hour in memory, or with ``feedback_days`` in a sample store of their own.
 
+Those in memory move to that store when the site stops, for the rest of their hour.
+
 With ``silence``, a report stays beside its waiting request until the time is up. Reported and silent requests then
 become samples together, so the samples never have more than their share of reports.
 """
@@ -26,11 +28,14 @@ from agent.features.learning.workers.observations import Observation
 from agent.foundation.errors import UsageError
 
 RECENT_S: Final = 3600.0
+RECENT_DAYS: Final = RECENT_S / DAY_S
 RECENT_BYTES_MAX: Final = 64 << 20
 ROW_BYTES, CELL_BYTES = 2048, 160
 """About what Python needs for a row with its answer, and for each of its cells."""
 SETTLED_ROWS_MAX, SETTLED_BYTES_MAX = 2000, 32 << 20
 """In one step, during which new requests wait."""
+HELD_ROWS: Final = 256
+"""In one transaction."""
 
 
 class RecentRequests:
@@ -104,6 +109,23 @@ def wait_on_disk(collector: Collector, drafts: Sequence[Draft]) -> None:
         collector.dropped += len(gone)
 
 
+async def hold_recent(collector: Collector, recent: RecentRequests) -> None:
+    """Let the requests in memory wait on disk, newest first, in case the site cannot wait for all."""
+    rows = [*recent.rows(collector.terms.model)]
+    if collector.terms.feedback_days or not rows:
+        return
+    collector.former_limits.append(FormerLimits(wall_s(), RECENT_DAYS, collector.terms.disk_mib))
+    collector.note_former_limits()
+    for end in range(len(rows), 0, -HELD_ROWS):
+        batch = rows[max(0, end - HELD_ROWS) : end]
+        drafts = []
+        for row in batch:
+            draft = await collector.prepared(row, "feedback")
+            # The body is gone if other rows were forgotten.
+            drafts.append(draft if row.request.body else draft._replace(request=None))
+        wait_on_disk(collector, drafts)
+
+
 def settle(collector: Collector, unix_s: float) -> bool:
     """End the wait of the rows whose time is up, and return whether there may be more."""
     terms = collector.terms
@@ -140,12 +162,17 @@ def settle(collector: Collector, unix_s: float) -> bool:
     end_wait(collector, due, silence)
     has_more = len(due) == SETTLED_ROWS_MAX or size > SETTLED_BYTES_MAX
     is_beyond_limits = waiting.oldest(unix_s - days * DAY_S, 1) or waiting.bytes > (terms.disk_mib << 20) // 2
-    if collector.former_limits and is_beyond_limits and not has_more:
+    if any(map(_is_lowered, collector.former_limits)) and is_beyond_limits and not has_more:
         collector.problems[FORMER_LIMITS] = (
             f"data set {terms.name} keeps waiting requests that its lowered `feedback_days` or `disk_mib` would delete,"
             " until their former time is up; undo the change, or confirm it with `delete_waiting = true`"
         )
     return has_more
+
+
+def _is_lowered(limits: FormerLimits) -> bool:
+    """Whether an operator has ended these limits. The others are those of requests that a restart has put on disk."""
+    return limits.feedback_days != RECENT_DAYS
 
 
 def _due_rows(
@@ -162,7 +189,9 @@ def _end_former_limits(collector: Collector) -> None:
     collector.problems.pop(FORMER_LIMITS, None)
     terms, waiting, kept = collector.terms, collector.waiting, []
     since = 0.0
-    for limits in () if terms.delete_waiting else collector.former_limits:
+    for limits in collector.former_limits:
+        if terms.delete_waiting and _is_lowered(limits):
+            continue
         if waiting and limits.exceed(terms.feedback_days, terms.disk_mib) and waiting.oldest(limits.until, 1, since):
             kept.append(limits)
         since = limits.until

@@ -11,6 +11,7 @@ from agent.features.learning.drivers.sample_store import TERMS, WAITING, SampleS
 from agent.features.learning.logic.learning_messages import LearningSettings
 from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
+from agent.features.learning.workers.former_limits import FORMER_LIMITS
 from agent.wire.internal.collected_data import CollectionTerms
 
 GRACE_DAYS: Final = 30
@@ -53,7 +54,7 @@ def _read_terms(store: SampleStore, name: str, unix_s: float) -> CollectionTerms
         }
     # No job reads it now, so the copy for jobs goes.
     stored |= {"name": name, "train_on_samples": False}
-    if (store.folder / WAITING).exists() and not stored.get("feedback_days"):
+    if (store.folder / WAITING).exists() and not (stored.get("feedback_days") or store.fact(FORMER_LIMITS)):
         stored["feedback_days"] = GRACE_DAYS
     known = {field.name: stored[field.name] for field in fields(CollectionTerms) if field.name in stored}
     for key in ("classes", "residency"):

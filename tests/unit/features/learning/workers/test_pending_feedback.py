@@ -16,7 +16,7 @@ from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.feedback import take_feedback
 from agent.features.learning.workers.images import RequestImage
 from agent.features.learning.workers.logged_periods import LoggedPeriod, remember_periods
-from agent.features.learning.workers.pending_feedback import RecentRequests, settle, wait_on_disk
+from agent.features.learning.workers.pending_feedback import RecentRequests, hold_recent, settle, wait_on_disk
 from agent.features.learning.workers.sample_routes import SampleRoutes
 from agent.foundation.errors import NotFound, UsageError
 from agent.wire.internal.collected_data import CollectionTerms
@@ -93,6 +93,24 @@ async def test_lowered_limits_delete_no_waiting_request_until_its_former_time_is
     site.labels(21)
     assert (site.collector.waiting or site.store).count == (0 if site.collector.terms.feedback_days else 1)
     assert "former limits" not in site.collector.problems
+
+
+@pytest.mark.parametrize("delete_waiting", [False, True])
+async def test_requests_in_memory_wait_through_a_restart_for_the_rest_of_their_hour(tmp_path, delete_waiting):
+    site = Site(tmp_path, delete_waiting=delete_waiting)
+    await site.ask("old", 1, day=-50 / 1440)
+    await site.ask("new", *range(2, 602))
+    await hold_recent(site.collector, site.recent)
+
+    site = Site(tmp_path, delete_waiting=delete_waiting)
+    site.labels(20 / 1440)
+    assert site.collector.problems == {}
+    with pytest.raises(NotFound, match="an hour"):
+        await site.report("old", "no")
+    assert await site.report("new", "no", *[None] * 598, "yes") == 2
+    site.labels(61 / 1440)
+    assert site.labels(61 / 1440) == {2: "no", 601: "yes"}
+    assert site.collector.waiting is None
 
 
 async def test_requests_after_a_change_get_the_lower_limit_and_a_confirmation_applies_it_to_all(tmp_path):
