@@ -127,7 +127,7 @@ class Exchange:
     """Set if the server streams an answer that the client wants whole."""
     writing: threading.Lock = field(default_factory=threading.Lock)
     """Held by the thread that uses the slot."""
-    unfinished: bytes = b""
+    unfinished: bytearray = field(default_factory=bytearray)
     """The beginning of a stream's next event."""
     opening: bytes = b""
     """The events before the first token. They wait for it, so that another server can still take over."""

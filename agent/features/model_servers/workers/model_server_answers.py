@@ -269,15 +269,23 @@ class ServerAnswers:
         """Return the whole events for the client, and whether they are the last."""
         if not piece and exchange.work.is_over:
             raise Terminated("the request is over")
-        text = (exchange.unfinished + piece).replace(b"\r\n", b"\n")
-        before, done, _ = text.partition(b"\n" + DONE)
-        events, blank, exchange.unfinished = (before + done).rpartition(b"\n\n")
-        if len(exchange.unfinished) > exchange.work.link.slots.slot_bytes:
+        unfinished = exchange.unfinished
+        if len(unfinished) > exchange.work.link.slots.slot_bytes:
             raise RunFailed("an event of the model server is too large")
+        text = piece
+        if unfinished:  # only the new bytes are searched, or a large event would take quadratic time
+            new = unfinished[-len(b"\r\n\r") :] + piece
+            unfinished += piece
+            if piece and b"\n\n" not in new.replace(b"\r\n", b"\n"):
+                return b"", False
+            text = bytes(unfinished)
+        before, done, _ = text.replace(b"\r\n", b"\n").partition(b"\n" + DONE)
+        events, blank, rest = (before + done).rpartition(b"\n\n")
+        unfinished[:] = rest
         events += blank
         is_last = not piece or events.startswith(DONE) or events.endswith(DONE)
         if is_last:
-            events += exchange.unfinished
+            events += rest
         tokens = exchange.reading.answer_tokens
         events = exchange.reading.read_events(events)
         if exchange.reading.answer_tokens != tokens:

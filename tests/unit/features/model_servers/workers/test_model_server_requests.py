@@ -246,6 +246,21 @@ async def test_a_stream_that_is_cut_off_ends_with_an_error(small, monkeypatch, i
         assert "closed the connection before the end of its answer" in found["error"]
 
 
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+async def test_events_are_whole_wherever_the_stream_is_cut(small, monkeypatch, line_end) -> None:
+    def stream(handler, *_):
+        handler.begin_stream()
+        for byte in f"data: {TOKEN}\n\ndata: {TOKEN}\n\ndata: [DONE]\n\n".replace("\n", line_end).encode():
+            handler.wfile.write(b"1\r\n%c\r\n" % byte)
+
+    monkeypatch.setattr(Handler, "stream", stream)
+    monkeypatch.setattr("agent.features.model_servers.drivers.http_response_reader.READ_BYTES", 1)
+    async with answering(small) as (worker, _):
+        pieces = [piece["written"] for _, piece in await worker.answer(**QUESTION, stream=True)]
+        assert "".join(pieces) == f"data: {TOKEN}\n\n" * 2 + "data: [DONE]\n\n"
+        assert all(piece.endswith("\n\n") for piece in pieces)
+
+
 async def test_a_stream_that_has_its_announced_length_needs_no_end_mark(small, monkeypatch) -> None:
     def stream(handler, *_):
         handler.send_response(200)

@@ -52,6 +52,10 @@ async function stream(place, response, metadata, tell) {
   for (;;) {
     const { done, value } = await reader.read();
     if (done) return;
+    if (!value.includes("\n")) {
+      rest += value; // searching it again and again would make a large event take quadratic time
+      continue;
+    }
     const events = (rest + value).split("\n\n");
     rest = events.pop();
     for (const event of events) {
