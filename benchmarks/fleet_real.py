@@ -298,6 +298,7 @@ def measure(
         _write_images(folder / "data")
         # Multicast does not reach from one real site to another.
         common = f'[discovery]\nmdns = false\n[membership]\nlink = "{link}"\n[training]\nthreads = 1\n'
+        common += "plain_updates = true\n"
         data = f'[datasets.lines]\npath = "{folder / "data"}"\n'
         members = [Site(folder, n, space, common + data * (n < trainers)) for n in range(sites)]
         fleet = Fleet(members, folder, idle_s, wait_s)

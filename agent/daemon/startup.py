@@ -94,7 +94,7 @@ async def open_core(
     )
     await clean_up_after_move(settings, keys.identity.claims.jurisdiction, trust.groups, blobs)
     await blobs.sweep()
-    stored = replace(await restore(store, blobs, keys.site), settings_progress=progress)
+    stored = replace(await restore(store, blobs, keys.site, settings.datasets), settings_progress=progress)
     await asyncio.to_thread(copy_revocations, settings.state_dir, stored.refused_code)
     if stored.barred_because:
         _log.warning("%s", stored.barred_because)

@@ -258,6 +258,8 @@ class JobReadiness(TypedDict):
 
     has_data: bool
     can_begin: bool
+    allows_plain: NotRequired[bool]
+    """Whether it would train without secure aggregation; only from a site that offers the job a data set."""
 
 
 class LinkTestRequest(TypedDict):

@@ -46,6 +46,7 @@ POLL_S, POLL_S_MAX = 0.02, 0.5 if IS_BUSY else 0.05
 CLI_S_MAX = 60.0 * PATIENCE
 WITH_TRAINERS = {("job", "submit"), ("job", "try")}
 """Commands that start trainers, and so are forked from the process that has loaded PyTorch."""
+CONSENT = "plain_updates = true  # of the tests\n"
 T = TypeVar("T")
 
 _addresses = count(1)
@@ -102,6 +103,13 @@ def _logs(sites: "Sequence[Daemon]") -> str:
     return "\n".join(f"--- {site.name}\n{site.log()[-6000:]}" for site in sites)
 
 
+def _knows_consent(program: Sequence[str]) -> bool:
+    """Whether it has ``training.plain_updates``; a copy of the program is named by its ``PYTHONPATH``."""
+    folders = [Path(word.removeprefix("PYTHONPATH=")) for word in program if word.startswith("PYTHONPATH=")]
+    files = [folder / "agent/config/sections/training.py" for folder in folders if (folder / "agent").is_dir()]
+    return all(file.exists() and "plain_updates" in file.read_text() for file in files)
+
+
 class Daemon:
     """One site: its folder, its settings, and the process while it runs."""
 
@@ -109,6 +117,8 @@ class Daemon:
     """Empty for tests: a fork of a process that has loaded it (``preloaded``)."""
     script: tuple[str, ...] = ()
     """A Python file that runs the agent in such a fork, and its arguments."""
+    allows_plain_updates = True
+    """Whether its operator consents for all datasets, unlike by default, so that two sites are enough for a job."""
 
     def __init__(
         self,
@@ -127,6 +137,7 @@ class Daemon:
         self.config = self.folder / "atoll.toml"
         self.process: subprocess.Popen[bytes] | Process | None = None
         self._orphans: list[psutil.Process] = []
+        self._has_had_data = False
         self.configure(extra)
 
     def configure(self, extra: str = "", listen: str = "") -> None:
@@ -137,6 +148,20 @@ class Daemon:
             f'[site]\nstate_dir = "{self.state_dir}"\nruntime_dir = "{self.folder / "run"}"\n'
             f'[listen]\nhttp_host = "{self.host}"\nmesh_host = "{self.host}"\n{listen}\n{extra}\n'
         )
+        if self.process is not None:
+            self._write_consent()
+
+    def _write_consent(self) -> None:
+        """Add it to settings with a dataset, or take it out for a released program, which would refuse the key."""
+        before = self.config.read_text() if self.config.exists() else ""
+        text = before.replace(CONSENT, "")
+        self._has_had_data |= "[datasets." in text  # so that removing a dataset changes no other setting
+        is_wanted = self.allows_plain_updates and self._has_had_data and "plain_updates" not in text
+        if is_wanted and _knows_consent(self.program):
+            head, header, rest = text.partition("[training]\n")
+            text = f"{head}{header}{CONSENT}{rest}" if header else f"[training]\n{CONSENT}{text}"
+        if text != before:
+            self.config.write_text(text)
 
     @property
     def space(self) -> str:
@@ -193,6 +218,7 @@ class Daemon:
         """Start the process; ``wait_ready`` waits for it."""
         assert self.process is None
         self.wait_for_orphans()
+        self._write_consent()
         words = ("run", "--config", str(self.config))
         with (self.folder / "log").open("ab") as log:
             if self.program:

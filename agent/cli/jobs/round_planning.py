@@ -11,6 +11,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged
 from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import NotFound, UsageError
+from agent.logic.federation.job_spec_update_keys import with_secure_sum
 from agent.logic.federation.planning.exchange_choice import CHOSEN_KEYS, Choice, Keys, choose_exchange, is_negligible
 from agent.logic.federation.planning.link_speeds import judge_links
 from agent.logic.federation.planning.round_estimate import VALUE_BYTES, Circumstances, Links
@@ -158,6 +159,7 @@ def with_chosen_exchange(job: Job, file_keys: Keys, basis: Basis) -> Job:
     if basis.found is None:
         return _with_note(job, f"chose nothing: {basis.origins['parameters']}")
     has_relayed_pair = basis.found.hidden_sites > 1
+    job_keys = with_secure_sum(file_keys) if job.privacy.secure_sum else file_keys  # the site may have added it
 
     def may_set(keys: Keys) -> bool:
         refused = {*file_keys}
@@ -165,7 +167,7 @@ def with_chosen_exchange(job: Job, file_keys: Keys, basis: Basis) -> Job:
             refused.add("ranges")
         if basis.has_launcher_sites or basis.training_s is None:  # it costs loss, so no assumption is reason enough
             refused.add("overlap")
-        return not refused & keys.keys() and _is_valid({**file_keys, **keys})
+        return not refused & keys.keys() and _is_valid({**job_keys, **keys})
 
     choice = choose_exchange(job, basis.found, basis.training_s or ASSUMED_TRAINING_S, may_set)
     origins = dict(basis.origins)

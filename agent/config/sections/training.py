@@ -119,6 +119,12 @@ class TrainingSection(Struct):
     enabled: bool = setting(True, ANY_ADMIN, is_live=True, stricter=is_turned_off)
     """Take part in training jobs whose dataset is configured below, or shared. The hardware profile may forbid it."""
 
+    # Files that delegate ``training`` did not mean to give this consent.
+    plain_updates: bool = setting(False, FILE_ONLY, is_live=True)
+    """Let jobs without secure aggregation use this site's datasets, as jobs of fewer than three sites must. Another
+    site then gets this site's updates, which can reveal rows. A dataset's `privacy.secure_sum` overrides it; see
+    docs/train/private-training.md."""
+
     threads: Annotated[int, Between(0, 512)] = setting(0, ANY_ADMIN)
     """Threads of one trainer. 0: as the hardware profile says."""
 

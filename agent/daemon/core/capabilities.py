@@ -63,6 +63,11 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         },
         dataset_persons={name: part.person for name, part in settings.datasets.items()},
         dataset_floors={name: part.privacy for name, part in settings.datasets.items()},
+        masked_datasets=frozenset(
+            name
+            for name, part in settings.datasets.items()
+            if part.privacy.secure_sum is None and not settings.training.plain_updates
+        ),
         can_train=not why_not,
         why_not=why_not,
         capacity=hardware.capacity,

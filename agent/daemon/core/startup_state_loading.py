@@ -7,7 +7,7 @@ it and must never repeat.
 import json
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, TypeVar
@@ -47,6 +47,7 @@ from agent.logic.site.upgrade import MEMORY_KEY as UPGRADE_KEY
 from agent.logic.training.ledger_rows import FORMER_KEY, LOSS_KEY
 from agent.wire.catalog_documents import RANGES_MAX, Document, Job, Key, ModelVersion, Stamp
 from agent.wire.data_report import DataReport
+from agent.wire.documents.kinds import BODIES
 from agent.wire.membership_records import CertificateChain, FailedCheck, Signed, Stage
 from agent.wire.mesh_calls import Introduction, MetricCounts, UpdateParts
 from agent.wire.messagepack_codec import unpack
@@ -61,6 +62,8 @@ BOOT_EPOCH = "boot_epoch"
 JOIN_SEEDS = "token_seeds"
 PAGE_SESSIONS = "page"
 """The web UI's sessions while the agent restarts. A recovery drops them, also in a program without the web UI."""
+PLAIN_JOBS = "plain_jobs"
+"""``StoredState.plain_jobs``, with blanks between them."""
 RESTORED = "restored"
 """Reason for barring an identity from voting, as stored in the row ``VOTING_BARRED_KEY``."""
 
@@ -175,6 +178,16 @@ async def _lost_s(store: Store) -> float:
     return min((day + timedelta(days=1)).timestamp(), wall_s())
 
 
+async def read_plain_jobs(store: Store, documents: Iterable[Document], datasets: Container[str]) -> frozenset[JobId]:
+    """Return ``StoredState.plain_jobs``. The first start that finds no such row writes it, so no later job gets in."""
+    known = await read_meta(store, PLAIN_JOBS)
+    if known is None:
+        bodies = _decoded(documents, lambda document: BODIES.unpack(document.body))
+        known = " ".join(body.id for body in bodies if isinstance(body, Job) and body.dataset in datasets)
+        await store.commit([Put("meta", {"key": PLAIN_JOBS, "value": known})])
+    return frozenset(map(JobId, str(known).split()))
+
+
 async def token_seeds(store: Store) -> tuple[tuple[str, int], ...]:
     """Addresses (host, mesh port) from the join token, stored by ``atoll join``."""
     text = str(await read_meta(store, JOIN_SEEDS) or "")
@@ -182,8 +195,8 @@ async def token_seeds(store: Store) -> tuple[tuple[str, int], ...]:
     return tuple(pair for pair in pairs if pair is not None)
 
 
-async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
-    """Load all durable state; rows that do not decode are logged and left out."""
+async def restore(store: Store, blobs: BlobStore, me: SiteId, datasets: Container[str] = ()) -> StoredState:
+    """Load all durable state; rows that do not decode are logged and left out. ``datasets``: those of the site."""
     tables = ("peers", "documents", "jobs", "register", "updates", "models", "overrides", tombstone.TABLE)
     rows = {name: await read_rows(store, f"SELECT * FROM {name}") for name in tables}  # noqa: S608 - constants
     # Leave out who was counted: for many jobs that is more data than everything else.
@@ -229,6 +242,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
         barred_because=await barred_because(store, me),
         awaits_witnesses=await read_meta(store, AWAITED_KEY) is not None,
         lost_s=await _lost_s(store),
+        plain_jobs=await read_plain_jobs(store, documents, datasets),
         approved_code=await read_decided_code(store, APPROVED_KEY),
         refused_code=frozenset(await read_decided_code(store, REFUSED_KEY)),
     )

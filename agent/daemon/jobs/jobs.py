@@ -453,6 +453,12 @@ class AdminJobs:
         state.sites = by_site(machine, self._name)
         return state
 
+    async def choose_protection(self, raw: Json, spec: "JobSpec") -> tuple["JobSpec", str]:
+        """Return the job to draft and a warning; see ``agent.daemon.jobs.default_protection``."""
+        from agent.daemon.jobs.default_protection import choose_protection  # noqa: PLC0415 - loaded on first use
+
+        return await choose_protection(self._site, self._questions, raw, spec)
+
     async def draft_job(self, spec: "JobSpec", start_job: str = "", needs: Capability = Capability.BASE) -> Job:
         """The job for an admin to sign: a fresh id, and a committee chosen and pinned.
 
@@ -623,6 +629,7 @@ class AdminJobs:
             raw = dict(await read_object(request))
             start_job = str(raw.pop("start_job", ""))
             spec = replace(parse_job_file(raw), takes_run=bool(request.query.get("takes_run")))
+            spec, of_protection = await self.choose_protection(raw, spec)
             needs = Capability.PUBLISHERS if request.query.get("by_publisher") else Capability.BASE
             job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "", needs)
             moved = MovedStart()
@@ -636,7 +643,7 @@ class AdminJobs:
                 id=job.id,
                 committee=[site.hex() for site in job.committee],
                 body=base64.b64encode(BODIES.pack(job)).decode(),
-                warning=await self.job_warning(job),
+                warning="; ".join(filter(None, (await self.job_warning(job), of_protection))),
             )
             return answer(JobDraft.merge(moved, drafted))
 

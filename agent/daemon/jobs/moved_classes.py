@@ -54,12 +54,15 @@ def read_drafted_job(arguments: Mapping[str, Any]) -> Job:
 
 
 def report_readiness(site: Site, arguments: Mapping[str, Any]) -> JobReadiness:
-    """Answer whether this site could make the first parameters of a drafted job; errors as ``read_drafted_job``."""
+    """Answer what this site could do for a drafted job; errors as ``read_drafted_job``."""
     job = read_drafted_job(arguments)
     context = site.job_context
     has_data = "data" in context.permissions(job)
     allows_code = context.may_run(job) or context.awaits_code(job)
-    return {"has_data": has_data, "can_begin": has_data and allows_code and context.can_aggregate()}
+    readiness = JobReadiness(has_data=has_data, can_begin=has_data and allows_code and context.can_aggregate())
+    if (allows_plain := context.allows_plain_updates(job)) is not None:
+        readiness["allows_plain"] = allows_plain
+    return readiness
 
 
 async def plan_move(site: Site, questions: SiteQuestions, job: Job, seats: list[CommitteeCandidate]) -> MovePlan:

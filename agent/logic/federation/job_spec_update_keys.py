@@ -140,6 +140,11 @@ def get_privacy_table(raw: RawKeys) -> RawKeys:
     return table if isinstance(table := raw.get("privacy"), dict) else {}
 
 
+def with_secure_sum(raw: RawKeys) -> RawKeys:
+    """Return the keys of the same job with secure aggregation."""
+    return {**raw, "privacy": {**get_privacy_table(raw), "secure_sum": True}}
+
+
 def get_number(table: RawKeys, key: str, default: int) -> int:
     """A whole number; the default also for a wrong type, which is reported elsewhere."""
     return value if isinstance(value := table.get(key), int) else default

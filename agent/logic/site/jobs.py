@@ -45,7 +45,7 @@ from agent.logic.site.mesh.duplicate_identities import DUPLICATE
 from agent.logic.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.logic.site.unreachable_reason_codes import NO_ANSWER
 from agent.logic.training.job_spec_fields import terms_digest, with_terms
-from agent.logic.training.minimum_privacy import MinimumPrivacy, floor_refusal
+from agent.logic.training.minimum_privacy import PLAIN_UPDATES_REFUSED, MinimumPrivacy, floor_refusal
 from agent.logic.training.recipe_permission import recipe_refusal
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import NO_EXTENSION, Job, JobLength, Key, ModelVersion
@@ -125,13 +125,14 @@ class SiteJobContext:
         catalog: Catalog,
         lost_s: float,
         protections: JobProtections,
+        plain_jobs: Collection[JobId],
     ) -> None:
         """``held`` and ``arriving`` are the site's own sets of blobs, which it keeps up to date.
 
-        ``lost_s``: see ``StoredState``.
+        ``lost_s`` and ``plain_jobs``: see ``StoredState``.
         """
         self._catalog, self.lost_s = catalog, lost_s
-        self._protections = protections
+        self._protections, self._plain_jobs = protections, plain_jobs
         self.code, self._signer = code, signer
         self._unix_s = unix_s
         self._me, self._identity = identity.site, identity
@@ -246,7 +247,22 @@ class SiteJobContext:
             return "this site is in none of the job's regions, so its update would be in no secure aggregation"
         floor = self.settings.dataset_floors.get(job.dataset, MinimumPrivacy())
         person = self.settings.dataset_persons.get(job.dataset, "")
-        return recipe_refusal(job, self.settings.recipe_permissions) or floor_refusal(job, floor, person)
+        why = recipe_refusal(job, self.settings.recipe_permissions) or floor_refusal(job, floor, person)
+        return why or PLAIN_UPDATES_REFUSED * self._lacks_consent(job)
+
+    def allows_plain_updates(self, job: Job) -> bool | None:
+        """Whether this site would train for the job without secure sums; None if it offers the job no data set."""
+        if not self.settings.can_train or self._dataset_refusal(job):
+            return None
+        floor = self.settings.dataset_floors.get(job.dataset, MinimumPrivacy())
+        return not (floor.secure_sum or self._lacks_consent(job))
+
+    def _lacks_consent(self, job: Job) -> bool:
+        """Whether another site could get a plain update, though the operator has not allowed that."""
+        if job.privacy.secure_sum or job.dataset not in self.settings.masked_datasets or job.id in self._plain_jobs:
+            return False
+        others = (site for site in self._swim.members() if not self.is_gone(site))
+        return job.sites_min > 1 or not all(self.is_outside(job, site) for site in others)
 
     def _dataset_refusal(self, job: Job) -> str:
         if bool(job.shared_name) != bool(job.shared_data):  # no Atoll writes such a job, but a submitter can sign one

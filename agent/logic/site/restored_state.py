@@ -86,6 +86,8 @@ class StoredState(Struct):
 
     That happens when it is restored, damaged, found to run twice, or set up anew under its name.
     """
+    plain_jobs: frozenset[JobId] = frozenset()
+    """The jobs that the site took on before plain updates needed its operator's consent. They go on without it."""
 
 
 class Program(Struct):
@@ -118,6 +120,8 @@ class SiteCapabilities(Struct):
     """The column that identifies a person, by data set."""
     dataset_floors: Mapping[str, MinimumPrivacy] = field(default_factory=dict)
     """The least protection of jobs that use a data set; a data set that is missing here demands none."""
+    masked_datasets: frozenset[str] = frozenset()
+    """The data sets for which the operator has neither allowed plain updates, nor forbidden them with a floor."""
     recipe_permissions: Mapping[str, RecipePermission] = field(default_factory=dict)
     """What each recipe of a feature may use, by its name. Jobs with a recipe that is missing here are refused."""
     dataset_code: Mapping[str, str] = field(default_factory=dict)

@@ -287,6 +287,7 @@ class Site:
             self.catalog,
             stored.lost_s,
             protections,
+            stored.plain_jobs,
         )
         self.site_jobs = SiteJobs(
             me,

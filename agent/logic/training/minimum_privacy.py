@@ -1,12 +1,22 @@
 """The least protection that a job must have to use a data set: ``[datasets.NAME.privacy]``."""
 
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import DELEGATED, setting
 from agent.foundation.toml_reading import Between
 from agent.logic.bundles.column_kinds import column_name
 from agent.wire.catalog_documents import SUM_SITES_MAX, Job
+
+ALLOWING_PLAIN_UPDATES: Final = (
+    "a site's operator can allow plain updates with [training] plain_updates = true,"
+    " or with privacy.secure_sum = false for one dataset"
+)
+PLAIN_UPDATES_REFUSED: Final = (
+    "the job has no secure aggregation; it needs [privacy] secure_sum = true, or this site's operator must set"
+    " [training] plain_updates = true"
+)
+"""Short enough for the record of a round."""
 
 
 def _not_zero(total: float) -> str | None:
@@ -21,6 +31,11 @@ def _demands_more(old: int, new: int) -> bool:
     return new > old
 
 
+def _demands_masks(old: bool | None, new: bool | None) -> bool:  # noqa: FBT001
+    order = (False, None, True)
+    return order.index(new) > order.index(old)
+
+
 def _is_smaller_budget(old: float | None, new: float | None) -> bool:
     return bool(new and (not old or new < old))
 
@@ -33,9 +48,10 @@ def _trusts_fewer(old: int, new: int) -> bool:
 class MinimumPrivacy(Struct):
     """The minimum privacy level that a job must have to use the dataset. See docs/train/private-training.md."""
 
-    secure_sum: bool = setting(False, DELEGATED, stricter=_demands_more)
-    """Only jobs with secure aggregation: no other site sees this site's update or metrics alone. Statistics then go
-    only into a total of three sites or more."""
+    secure_sum: bool | None = setting(None, DELEGATED, stricter=_demands_masks, example=True)
+    """`true`: only jobs with secure aggregation, so that no other site sees this site's update or metrics alone.
+    Statistics then go only into a total of three sites or more. `false` allows plain updates. Without this key,
+    `training.plain_updates` decides."""
 
     sites_min: Annotated[int, Between(1, 10_000)] = setting(1, DELEGATED, stricter=_demands_more)
     """Only jobs whose rounds need at least this many sites, and only statistics of so many."""
@@ -69,8 +85,8 @@ class MinimumPrivacy(Struct):
 
     @property
     def is_set(self) -> bool:
-        """Whether it demands anything."""
-        return self != MinimumPrivacy(delta=self.delta)
+        """Whether it demands more than the site does for all data sets."""
+        return bool(self.secure_sum) or self != MinimumPrivacy(secure_sum=self.secure_sum, delta=self.delta)
 
 
 def grouping_refusal(column: str, person: str, floor: MinimumPrivacy, option: str, *, is_reviewed: bool = False) -> str:
@@ -129,5 +145,5 @@ def _sharing_refusal(job: Job, floor: MinimumPrivacy) -> str:
     # If the floor demands secure sums, the job cannot avoid this by switching them off.
     return (
         f"the job's sites share their noise, which dataset '{job.dataset}' allows only if its operator sets"
-        " privacy.colluders" + ("" if floor.secure_sum else "; without secure_sum each site adds all of it")
+        " privacy.colluders" + ("" if floor.secure_sum else "; with plain updates each site adds all of it")
     )

@@ -32,6 +32,7 @@ SETTINGS = """
 [datasets.points]
 path = "/data/points/points.csv"
 code = "signers"
+privacy.secure_sum = false
 """
 RANKS = {"labelSelector": {"matchLabels": {"app.kubernetes.io/component": "rank"}}}
 APART = RANKS | {"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule"}

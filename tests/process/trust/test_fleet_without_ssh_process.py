@@ -50,6 +50,7 @@ regions = ["south"]
 [settings.data.datasets.patients]
 path = "/srv/data/patients.csv"
 code = "approved"
+privacy.secure_sum = false
 [settings.data.rollout]
 observe_s = 2
 """

@@ -75,7 +75,7 @@ def starts(site):
 
 def test_shops_get_a_data_set_and_a_site_that_delegates_nothing_says_that_it_refuses(sites):
     hub, data = sites["hub"], sites["hub"].folder.parent / "data/digits"
-    text = f'serving.queue_max_s = 2.0\ndatasets.digits.path = "{data}"'
+    text = f'serving.queue_max_s = 2.0\ndatasets.digits.path = "{data}"\ndatasets.digits.privacy.secure_sum = false'
     before = starts(sites["b"])
     apply(sites, "shops", text)
     wait_until(sites, "shops", a="ended", b="ended", hub="refuses", old="older")

@@ -379,6 +379,9 @@ class CannedSite:
     async def job_warning(self, job: Job) -> str:
         return "this site has no 'wein', but 'weine'" if job.dataset == "wein" else ""
 
+    async def choose_protection(self, _raw: Json, spec: JobSpec) -> tuple[JobSpec, str]:
+        return spec, ""
+
     async def draft_job(self, spec: JobSpec, _start_job: str = "", _needs: int = 0) -> Job:
         return spec.job(identifier=JobId(f"{spec.name}-00000001"), committee=(SiteId(b"\1" * 32),))
 

@@ -174,9 +174,8 @@ class StatisticsContribution:
         paid = await self._ledgers.pay_for_statistics(request, sums)
         sums = replace(paid, label=bound.residency, is_by_person=sums.is_by_person)
         floor = bound.privacy
-        sites_min = max(
-            request.sites_min, floor.sites_min, floor.secure_sum * max(SECURE_SITES_MIN, floor.colluders + 2)
-        )
+        masked_min = max(SECURE_SITES_MIN, floor.colluders + 2) if floor.secure_sum else 0
+        sites_min = max(request.sites_min, floor.sites_min, masked_min)
         own = OwnSums(self._site.me, self._site.signer, wanted.request, sums, sites_min, os.urandom(SECRET_BYTES))
         names = ", ".join(column.name for column in sums.columns)
         purpose = " for a job" if request.is_for_job else ""

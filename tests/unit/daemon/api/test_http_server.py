@@ -105,6 +105,9 @@ class Site:
     async def job_warning(self, job: Job) -> str:
         return f"no {job.dataset} here"
 
+    async def choose_protection(self, _raw: Json, spec: JobSpec) -> tuple[JobSpec, str]:
+        return spec, ""
+
     async def draft_job(self, spec: JobSpec, _start_job: str = "", _needs: int = 0) -> Job:
         self._note("draft", spec.name)
         return spec.job(identifier=JobId("digits-00000001"), committee=(SiteId(b"\1" * 32),))

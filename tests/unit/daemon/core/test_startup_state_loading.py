@@ -1,5 +1,6 @@
 """Reading back the durable state, the boot epoch, and the effects of a lost database."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from agent.daemon.core.startup_state_loading import (
     barred_because,
     mark_restored,
     raise_boot_epoch,
+    read_plain_jobs,
     restore,
     token_seeds,
 )
@@ -34,6 +36,7 @@ from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import pack
 from agent.wire.training_work import Span, Work
 from tests.unit.daemon.sites_for_outside import JOB as A_JOB
+from tests.unit.logic.site.sites_of_one_cluster import World
 
 ME, NEW = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
 
@@ -97,6 +100,18 @@ async def test_the_time_of_the_last_loss_is_known_also_from_an_earlier_release(t
     assert began_s <= joined_s == await lost_s()
     await mark_restored(store, ME, 0.0)
     assert await lost_s() > joined_s
+    await store.close()
+
+
+@pytest.mark.parametrize("is_upgraded", [True, False])
+async def test_only_jobs_on_the_site_s_data_at_its_first_start_need_no_consent(tmp_path: Path, is_upgraded) -> None:
+    store, sign = await opened(tmp_path), World().keys.document
+    on_other_data, later = replace(A_JOB, id="other-1", dataset="other"), replace(A_JOB, id="later-1")
+    stored, expected = ([sign(A_JOB), sign(on_other_data)], {A_JOB.id}) if is_upgraded else ([], set())
+    assert await read_plain_jobs(store, stored, {A_JOB.dataset}) == expected
+    await store.close()
+    store = await opened(tmp_path)
+    assert await read_plain_jobs(store, [*stored, sign(later)], {A_JOB.dataset, "other"}) == expected
     await store.close()
 
 

@@ -43,7 +43,7 @@ def test_the_operator_and_not_the_author_decides_whom_the_noise_trusts(
 def test_a_refusal_proposes_only_what_the_floor_allows(*, secure_sum: bool) -> None:
     floor = MinimumPrivacy(secure_sum=secure_sum, epsilon_total=5.0)
     refusal = floor_refusal(replace(JOB, privacy=SHARED), floor)
-    assert ("without secure_sum" in refusal) != secure_sum
+    assert ("with plain updates" in refusal) != secure_sum
 
 
 @pytest.mark.parametrize("total", ["0", "0.0", "-0.0"])
