@@ -238,7 +238,7 @@ def with_tables(site: Site) -> str:
     settings = '[serving.code]\nallowed = "signers"\n'
     for name, path in write_data(site).items():
         settings += f'[datasets.{name}]\npath = "{path}"\ncode = "signers"\nstatistics = ["*"]\n'
-        settings += f"holdout = 0.25\nprivacy = {{ {FLOORS[name]} }}\n"
+        settings += f'holdout = 0.25\nmodels = ["*"]\nprivacy = {{ {FLOORS[name]} }}\n'
     return settings
 
 

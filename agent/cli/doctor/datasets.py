@@ -52,7 +52,7 @@ def _check_path(name: str, bound: DatasetSection) -> Finding:
     if images is not None:
         count = sum(1 for _ in islice(path.iterdir(), 1000))
         return fine(f"{path}, {count} entries")
-    is_for_rollouts = bound.models not in ((), ("*",))
+    is_for_rollouts = bound.models not in (None, (), ("*",))
     if bound.code == "none" and not (bound.statistics or bound.trees or is_for_rollouts):
         held = instead(path) if path.is_dir() else f"it is {format_of(path)}"
         return problem(

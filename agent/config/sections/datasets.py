@@ -69,14 +69,14 @@ class DatasetSection(Struct):
     """Where parameters trained on the data, and its statistics, may be: jurisdictions and groups, such as
     `["DE", "FR"]`. This site does not take part in jobs whose residency is wider or unrestricted. Empty: anywhere."""
 
-    models: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_OR_STAR)] = setting(
-        ("*",), DELEGATED, stricter=allows_fewer
+    models: Annotated[tuple[str, ...] | None, LengthLimit(256), Each(IS_MODEL_OR_STAR)] = setting(
+        None, DELEGATED, stricter=lambda old, new: allows_fewer(old or (), new or ()), example=["digits"]
     )
     """Models whose new versions may be tested on the held-out part of the data, if their rollout asks for accuracy. Any
     member can learn the accuracy. With a minimum privacy level, they learn whether it is high enough and the number of
-    rows, but repeated rollouts can still find it; see docs/compliance/privacy.md. `["*"]` allows every model, `[]`
-    none. A rollout with a `target` needs the model's name here, or `code = "signers"`. A model with code also needs
-    `code`."""
+    rows, but repeated rollouts can still find it; see docs/compliance/privacy.md. `["*"]` allows every model, but a
+    rollout with a `target` then also needs `code = "signers"`. A model with code also needs `code`. Without this key no
+    model is tested, and only `collect` lets versions be compared on the samples; `[]` forbids that too."""
 
     statistics: Columns = setting((), DELEGATED, stricter=allows_fewer)
     """Columns whose statistics admins and submitters may ask for, whatever `code` and `jobs` say: counts, means and

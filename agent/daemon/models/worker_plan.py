@@ -356,7 +356,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         holdouts={
             name: Holdout(
                 dataset.path,
-                () if dataset.privacy.epsilon_total else dataset.models,  # a verdict has no noise
+                () if dataset.privacy.epsilon_total else dataset.models or (),  # a verdict has no noise
                 dataset.query,
                 dataset.holdout,
                 dataset.code,

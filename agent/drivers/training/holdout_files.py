@@ -38,7 +38,7 @@ class Holdout(Struct):
     def may_ask(self, model: str, *, is_approved: bool) -> bool:
         """Whether a rollout may name the columns that the model gets.
 
-        The verdicts reveal something about these columns, so the default ``*`` does not allow it.
+        The verdicts reveal something about these columns, so ``*`` alone does not allow it.
         """
         is_listed = any(pattern != "*" and fnmatchcase(model, pattern) for pattern in self.models)
         return is_listed or (self.may_judge(model) and self.may_run(is_approved=is_approved))

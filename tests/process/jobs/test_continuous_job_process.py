@@ -32,7 +32,8 @@ rng = Random(0)
 @pytest.fixture(scope="module")
 def sites():
     def bind(site):
-        tables = (f'[datasets.{name}]\npath = "{site.folder / name}.csv"\ncode = "approved"\n' for name in "abc")
+        terms = 'code = "approved"\nmodels = ["*"]\n'
+        tables = (f'[datasets.{name}]\npath = "{site.folder / name}.csv"\n{terms}' for name in "abc")
         site.configure("".join(tables) + 'collect = "risk"\ntrees = ["*"]\n[datasets.b.privacy]\nepsilon_total = 3.2\n')
 
     with that_met(dict.fromkeys(("berlin", "paris", "rome"), "DE"), bind) as every:

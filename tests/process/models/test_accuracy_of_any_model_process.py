@@ -77,8 +77,9 @@ def sites(server: SmallModelServer) -> Iterator[list[Daemon]]:
             f'[datasets.{name}]\npath = "{path}"\nholdout = 0.5\ncode = "{"none" if name == "closed" else "signers"}"'
             for name, path in bound.items()
         ]
-        tables[1] += '\nmodels = ["wine", "taster", "linear", "logged"]'
-        tables += [f'[datasets.default]\npath = "{wines}"']
+        listed = {"closed": '["wine", "taster", "linear", "logged"]'}
+        tables = [table + "\nmodels = " + listed.get(name, '["*"]') for name, table in zip(bound, tables, strict=True)]
+        tables += [f'[datasets.default]\npath = "{wines}"\nmodels = ["*"]']
         tables += ['[serving.code]\nallowed = "signers"\nprocesses = 1', f'[upstreams.near]\nurl = "{server.url}"']
         tables += [f'[upstreams.far]\nurl = "{server.url}"\npublic = true']
         tables += [f'[serving.llama_server]\nprogram = "{program() if PROVES else ""}"']

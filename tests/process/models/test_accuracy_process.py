@@ -11,7 +11,7 @@ from serving_site import save_model
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(150)]
 
-DATASET = f'[datasets.digits]\npath = "{MNIST}"\n'
+DATASET = f'[datasets.digits]\npath = "{MNIST}"\nmodels = ["*"]\n'
 TERMS = """
 [deployment.digits]
 version = "{}"

@@ -195,7 +195,8 @@ def _obstacle(core: Core, terms: Rollout, version: ModelVersion) -> str:
         return f"it has no dataset {dataset!r} that collects samples"
     if part.privacy.epsilon_total:
         return f"dataset {dataset!r} has a privacy budget, and a verdict would leave the site without noise"
-    if not any(fnmatchcase(version.name, pattern) for pattern in part.models):
+    # Without a list, ``collect`` is the consent: samples go only to that model, and to those that it calls.
+    if part.models is not None and not any(fnmatchcase(version.name, pattern) for pattern in part.models):
         return f"the setting models of dataset {dataset!r} does not allow this model"
     if version.kind.needs_upstream:
         return "samples are not sent to an upstream server"

@@ -47,9 +47,9 @@ async def test_a_measurement_ends_when_its_data_set_is_taken_away(monkeypatch) -
     assert loaded == [replace(wanted, judged=None)], "as at any site without the data set"
 
 
-def plan_with(keys):
+def plan_with(keys, models='models = ["m"]'):
     hardware = SimpleNamespace(inference_threads=1, run_threads=1, gpus=(), providers=("CPU",))
-    return worker_plan(parse(f'[datasets.d]\npath = "/d"\nmodels = ["m"]\n{keys}'), hardware, "berlin")
+    return worker_plan(parse(f'[datasets.d]\npath = "/d"\n{models}\n{keys}'), hardware, "berlin")
 
 
 async def events_of_judging(plan):
@@ -76,6 +76,10 @@ async def test_a_residency_or_a_floor_hides_the_accuracy(keys, right, monkeypatc
     told = f"{await events_of_judging(plan_with(keys))} {caplog.text}"
     assert "1000 held-out rows" in told
     assert (f"is 0.{right}" in told) == (not keys)
+
+
+async def test_a_data_set_judges_no_model_that_its_operator_has_not_listed():
+    assert await events_of_judging(plan_with('code = "signers"', models="")) == []
 
 
 async def test_a_data_set_with_a_budget_judges_no_model():
