@@ -12,6 +12,7 @@ from typing import Final
 from agent.cli.datasets.holders import HolderWish, choose_holders, read_wish, report_copies, with_holders
 from agent.cli.datasets.listing import describe_samples
 from agent.cli.datasets.queries import read_dataset, read_versions
+from agent.cli.datasets.readers import choose_readers, describe_readers
 from agent.cli.datasets.shard_upload import ShardUpload, end_push
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import check_can_publish, submit_bodies
@@ -50,13 +51,14 @@ def push(args: argparse.Namespace) -> int:
         versions = read_versions(client, name)
         earlier = find_current(versions, name)
         residency = args.residency if args.residency is not None else _inherit_residency(earlier, versions)
-        check_can_publish(client, caller.signer, DATASET, residency)
+        scope = check_can_publish(client, caller.signer, DATASET, residency)
+        readers = choose_readers(args.readers, earlier, scope.publisher)
         wish = read_wish(args, earlier, client)
         choose_holders(client, name, residency, wish)
         _describe_sources(sources, caller)
         try:
             version = client.at_one_site(
-                lambda: _publish(ShardCutter(args.path, options), name, residency, wish, caller)
+                lambda: _publish(ShardCutter(args.path, options), name, residency, readers, wish, caller)
             )
         except OutsideResidency as error:
             mend = "push it at a site within the residency"
@@ -66,6 +68,7 @@ def push(args: argparse.Namespace) -> int:
             print(
                 clean(f"published {version.title} for {where}: {describe_samples(read_dataset(client, version.title))}")
             )
+            print(clean(describe_readers(readers)))
             print(f'jobs use it with dataset = "{SHARED_PREFIX}{name}"', flush=True)
         return report_copies(args, client, version)
 
@@ -100,7 +103,12 @@ def _describe_sources(sources: Sources, caller: Caller) -> None:
 
 
 def _publish(
-    cutter: ShardCutter, name: str, residency: tuple[str, ...], wish: HolderWish, caller: Caller
+    cutter: ShardCutter,
+    name: str,
+    residency: tuple[str, ...],
+    readers: tuple[str, ...],
+    wish: HolderWish,
+    caller: Caller,
 ) -> SharedDataset:
     """Upload and submit. This can be repeated at another site."""
     client = caller.client
@@ -130,6 +138,7 @@ def _publish(
         former_holders=(),
         copies=0,
         pushed_ms=NextStamp.read(client.get("/1/stamp")).wall_ms,
+        readers=readers,
     )
     chosen = choose_holders(client, name, residency, wish, version)
     version = with_holders(replace(version, holders=(SiteId(bytes.fromhex(chosen.this_site)),)), wish, chosen)

@@ -40,6 +40,7 @@ from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.member_addresses import is_hidden, is_reachable
 from agent.logic.membership.swim import Swim
 from agent.logic.site.code_permission import NOT_ARRIVED, CodePermission
+from agent.logic.site.dataset_readers import reader_refusal
 from agent.logic.site.mesh.blocked_port_detection import Reachability
 from agent.logic.site.mesh.duplicate_identities import DUPLICATE
 from agent.logic.site.restored_state import JOBS_KEPT, SiteCapabilities
@@ -267,6 +268,8 @@ class SiteJobContext:
     def _dataset_refusal(self, job: Job) -> str:
         if bool(job.shared_name) != bool(job.shared_data):  # no Atoll writes such a job, but a submitter can sign one
             return "the job does not name both a shared dataset and its index"
+        if job.shared_name and (why := reader_refusal(self._catalog, job)):
+            return why
         patterns = self.settings.shared_jobs if job.shared_name else self.settings.datasets.get(job.dataset)
         if patterns is None:
             return (

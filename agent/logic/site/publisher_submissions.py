@@ -138,8 +138,9 @@ class PublisherRules(Struct):
         for version in self.versions.values():
             is_allowed = may_build_on(publisher, version.name)
             yield _User(f"{version.name}:{version.version}", _own_files(version), version.residency, is_allowed)
-        for dataset in self.catalog.of_kind(SharedDataset):  # every job may use it, and teams push the same corpus
-            yield _User(f"dataset {dataset.title}", {dataset.index}, dataset.residency, is_allowed=True)
+        for dataset in self.catalog.of_kind(SharedDataset):
+            is_allowed = dataset.may_be_read_by(holder.name) or may_build_on(publisher, dataset.dataset)
+            yield _User(f"dataset {dataset.title}", {dataset.index}, dataset.residency, is_allowed)
         keys = [other.author for other in holders_in(self.catalog) if other.name == holder.name]
         for job in self.catalog.of_kind(Job):
             is_submitter = any(is_own(job.id, author) for author in keys)

@@ -37,6 +37,7 @@ from agent.logic.membership.records_and_accusations import Read, read_statement
 from agent.logic.membership.settings import Settings as SwimSettings
 from agent.logic.serving.named.model_names import needs_code
 from agent.logic.site.code_permission import CodePermission, not_run
+from agent.logic.site.dataset_readers import check_readers
 from agent.logic.site.feature_machines import choose_machine
 from agent.logic.site.jobs import NEW_JOB_S, SiteJobContext, SiteJobs
 from agent.logic.site.mesh.inbound_reachability import NOT_LISTENING
@@ -789,8 +790,9 @@ class Site:
         try:
             bodies = [cast("Body", BODIES.unpack(document.body)) for document in documents]
             require_same_content(bodies, self.versions.all_versions())
-            for body in bodies:
+            for document, body in zip(documents, bodies, strict=True):
                 known = self.catalog.get(key_of(body))
+                check_readers(self.catalog, body, document.author)
                 if isinstance(body, Job) and known is not None and isinstance(known.body, Job):
                     require_same_terms(body, known.body)
                     if body.extension != known.body.extension:

@@ -6,13 +6,15 @@ from typing import Annotated, Final, Literal
 from agent.wire.catalog_documents import BlobDigest, Body
 from agent.wire.limits import NAME_CHARS_MAX
 from agent.wire.membership_records import Counter, Jurisdictions, Name, Site
-from agent.wire.messagepack_codec import AtMost, Range
+from agent.wire.messagepack_codec import AtMost, Range, omitted
 
 DATASET: Final = "dataset"
 VERSION_CHARS: Final = 8
 DATASET_CHARS_MAX: Final = NAME_CHARS_MAX - 1 - VERSION_CHARS
 HOLDERS_MAX: Final = 64
 """Each holder asks all others about their copies."""
+READERS_MAX: Final = 1000
+EVERY_READER: Final = "any"
 _Holders = Annotated[tuple[Site, ...], AtMost(HOLDERS_MAX)]
 
 
@@ -40,6 +42,15 @@ class SharedDataset(Body):
     pushed_ms: Counter
     is_active: bool = True
     """False once it is replaced or removed. Sites then keep it only for the jobs that still run."""
+    readers: Annotated[tuple[Name, ...], AtMost(READERS_MAX)] | None = omitted(None)
+    """The submitters and publishers whose jobs may use it besides the admins', or ``EVERY_READER``.
+
+    None, which allows all too: a command of 0.6 has written the document.
+    """
+
+    def may_be_read_by(self, name: str) -> bool:
+        """Whether the submitter or publisher of this name may train on it."""
+        return self.readers is None or name in self.readers or EVERY_READER in self.readers
 
     @property
     def dataset(self) -> str:
