@@ -156,7 +156,7 @@ class Daemon:
         before = self.config.read_text() if self.config.exists() else ""
         text = before.replace(CONSENT, "")
         self._has_had_data |= "[datasets." in text  # so that removing a dataset changes no other setting
-        is_wanted = self.allows_plain_updates and self._has_had_data and "plain_updates" not in text
+        is_wanted = self.allows_plain_updates and self._has_had_data and "\nplain_updates" not in text
         if is_wanted and _knows_consent(self.program):
             head, header, rest = text.partition("[training]\n")
             text = f"{head}{header}{CONSENT}{rest}" if header else f"[training]\n{CONSENT}{text}"

@@ -85,6 +85,12 @@ def test_it_chooses_only_what_the_other_keys_allow(keys: dict[str, Any], expecte
     assert {*choose({"round_seconds": 300, **keys}, 20)[0]} == expected
 
 
+def test_it_respects_secure_aggregation_that_the_site_has_added() -> None:
+    job = job_of({"round_seconds": 300, "privacy": {"secure_sum": True}})
+    chosen = with_chosen_exchange(job, FILE | {"round_seconds": 300}, basis_of(job, 20))
+    assert (chosen.update_bits, chosen.result_bits, chosen.overlap) == (32, 32, 0)
+
+
 def test_sites_behind_a_relay_get_no_ranges() -> None:
     assert "ranges" not in choose({"round_seconds": 300}, 20, hidden_sites=2)[0]
     assert "ranges" in choose({"round_seconds": 300}, 20, hidden_sites=1)[0]
