@@ -111,6 +111,8 @@ class Corruption(AtollError):
 class StoreFault(AtollError):
     """This site's disk failed to read or write."""
 
+    code = "store_fault"
+
     def __init__(self, what: str, *, why: str = "", mend: str = "", is_fatal: bool = False) -> None:
         """``is_fatal``: the state of the disk is unknown, so the process must end."""
         super().__init__(what, why=why, mend=mend)

@@ -24,6 +24,7 @@ from agent.foundation.errors import (
     OutcomeUnknown,
     OutsideResidency,
     Refused,
+    StoreFault,
     TooOld,
     Unreachable,
     UsageError,
@@ -325,7 +326,7 @@ def error_from(status: int, value: Json) -> AtollError:
     error = value.get("error")
     fields = error if isinstance(error, dict) else {"what": str(error)}
     what, why, mend = (str(fields.get(key, "")) for key in ("what", "why", "mend"))
-    for kind in (OutsideResidency, TooOld, Withheld):
+    for kind in (OutsideResidency, StoreFault, TooOld, Withheld):
         if fields.get("code") == kind.code:
             return kind(what, why=why, mend=mend)
     return _KINDS.get(status, AtollError)(what, why=why, mend=mend)

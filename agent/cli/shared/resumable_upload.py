@@ -20,7 +20,7 @@ ShowProgress: TypeAlias = Callable[[int, int], None]
 PIECE_S = 2.0
 """Pieces grow while they take less, and shrink if they take far more. A broken link loses one piece."""
 PATIENCE_S = 120.0
-"""How long an upload that has begun waits for the link to come back; then the next command continues it."""
+"""How long an upload that has begun may make no progress; then the next command continues it."""
 RETRY_S = 2.0
 
 
@@ -31,7 +31,7 @@ def upload_in_pieces(
 
     Raises:
         OutsideResidency: the site may not have the file; nothing of it was sent.
-        AtollError: the site refuses it, or has been away for too long.
+        AtollError: the site or its disk refuses it, or the site has been away for too long.
     """
     file.seek(0)
     counter = ReadCounter("checking the file", size)
@@ -64,9 +64,10 @@ def send_in_pieces(
             show(at, size)
         if answer.is_stored:
             return stored
-        if at > most or not piece:
+        has_begun_anew = not piece and at < most  # the site has restarted
+        if at > most or has_begun_anew:
             most, progressed_at = at, time.monotonic()
-        elif time.monotonic() > progressed_at + PATIENCE_S:
+        elif piece and time.monotonic() > progressed_at + PATIENCE_S:
             raise Busy("the site keeps discarding the upload", why="it has too many unfinished ones", mend="try again")
         piece_bytes = _next_size(piece_bytes, time.monotonic() - sent_at)
         file.seek(at)

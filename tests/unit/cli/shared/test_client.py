@@ -12,7 +12,16 @@ import pytest
 
 from agent.cli.shared.client import AdminClient
 from agent.daemon.api import http_server
-from agent.foundation.errors import Busy, Malformed, NotFound, OutcomeUnknown, Refused, Unreachable, UsageError
+from agent.foundation.errors import (
+    Busy,
+    Malformed,
+    NotFound,
+    OutcomeUnknown,
+    Refused,
+    StoreFault,
+    Unreachable,
+    UsageError,
+)
 
 if TYPE_CHECKING:
     from conftest import CannedSite
@@ -79,7 +88,7 @@ def test_an_answer_of_another_program_is_not_believed(tmp_path: Path) -> None:
         AdminClient(path).get("/1/status")
 
 
-@pytest.mark.parametrize("kind", [UsageError, Refused, NotFound, Busy, OutcomeUnknown])
+@pytest.mark.parametrize("kind", [UsageError, Refused, NotFound, Busy, OutcomeUnknown, StoreFault])
 def test_an_error_comes_out_as_it_went_in(
     kind: Callable[..., UsageError], canned: "CannedSite", socket_path: Path
 ) -> None:
