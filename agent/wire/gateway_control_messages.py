@@ -321,6 +321,13 @@ class MovableModels(Struct):
     """Each with whether it has dedicated workers."""
 
 
+class AuditProbe(Struct):
+    """Write an audit entry that says that the log works again. Only ``Audited`` with the ``call`` 0 follows."""
+
+    site: Site
+    """This site."""
+
+
 class Audited(Struct):
     """The audit entry of ``call`` is on disk; with an ``error`` the request must not be sent."""
 
@@ -805,6 +812,7 @@ FROM_GATEWAY = Tagged(
         20: RequestsEnded,
         21: AuditRecords,
         22: AuditRecordsRequest,
+        30: AuditProbe,
         40: UsageCounted,
         41: UsageReportAsked,
         50: LimitReports,

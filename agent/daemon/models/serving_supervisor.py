@@ -20,6 +20,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.logic.audit.hash_chain import Decision, Head
 from agent.logic.audit.refusals import RefusedRequests, decision_about
 from agent.logic.audit.write_ahead_journal_format import JournalEntry, decision_of, decode_all
+from agent.logic.audit.write_probe import probe_decision
 from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.federation.state.events import Label
 from agent.logic.membership.events import ProbeRequested
@@ -197,7 +198,9 @@ class GatewayProcess:
             case worker_messages.Pong():
                 pass  # ``ChildProcess`` has noted it
             case gateway_control_messages.AuditForward() | gateway_control_messages.AuditBlob():
-                self._audit(message)
+                self._audit(message.call, decision_of(message))
+            case gateway_control_messages.AuditProbe():
+                self._audit(0, probe_decision(message.site))
             case gateway_control_messages.AuditOutcome():
                 self._audit_log.note(decision_of(message), int(wall_s() * 1000))
             case gateway_control_messages.AuditRecords():
@@ -260,9 +263,8 @@ class GatewayProcess:
         """Tell the gateway that the audit chain has the journal's records up to ``journaled``, or why not."""
         self._post(gateway_control_messages.Chained(journaled, error[:1000]))
 
-    def _audit(self, message: gateway_control_messages.AuditForward | gateway_control_messages.AuditBlob) -> None:
+    def _audit(self, call: int, decision: Decision) -> None:
         """Write an entry that is not in the journal, and tell the gateway; by callbacks, as a request waits for it."""
-        call, decision, at_ms = message.call, decision_of(message), int(wall_s() * 1000)
 
         def reply(error: BaseException | None) -> None:
             if error is not None and not isinstance(error, AtollError):
@@ -271,7 +273,7 @@ class GatewayProcess:
             self._post(gateway_control_messages.Audited(call, text))
 
         try:
-            written = self._audit_log.submit(decision, at_ms)
+            written = self._audit_log.submit(decision, int(wall_s() * 1000))
         except AtollError as error:
             reply(error)
         else:

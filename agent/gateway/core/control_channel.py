@@ -48,6 +48,7 @@ from agent.wire.gateway_control_messages import (
     Audited,
     AuditForward,
     AuditOutcome,
+    AuditProbe,
     AuditRecords,
     AuditRecordsRequest,
     AuditRefusal,
@@ -97,6 +98,8 @@ from agent.wire.worker_messages import LivenessCheck, Pong
 
 AUDIT_TIMEOUT_S = 5.0
 """How long to wait for an audit entry or an idempotency key; a commit usually takes milliseconds."""
+PROBE_EVERY_S = 1.0
+"""A site that fails its health check gets no requests, whose entries would show that the disk works again."""
 RECORDS_EVERY_S = 0.05
 """The journal's records go to the control process together, so that it wakes up once for all of them."""
 TRAFFIC_EVERY_S = 1.0
@@ -159,6 +162,7 @@ class ControlChannel:
         """Audit entries that are being written, by number of the call."""
         self._loop = asyncio.get_running_loop()
         self._late_timer: asyncio.TimerHandle | None = None
+        self._probe_timer: asyncio.TimerHandle | None = None
         self._records_timer: asyncio.TimerHandle | None = None
         self._history_timer: asyncio.TimerHandle | None = None
         self._is_disk_late = False
@@ -250,6 +254,7 @@ class ControlChannel:
                 case Chained():
                     if message.error:
                         self._is_journal_used = False
+                        self._note_audit_fault(message.error)
                     elif self._journal is not None:
                         self._journal.chained(message.journaled)
                 case AuditRecordsRequest():
@@ -473,6 +478,10 @@ class ControlChannel:
 
     def _finish_entry(self, call: int, error: str | None) -> None:
         """Finish an entry: ``error`` is empty if it is on disk, and None if it was not written in time."""
+        if error is None:
+            self._state.audit_fault = DISK_LATE  # until this entry's own result comes
+        else:
+            self._note_audit_fault(error)
         entry = self._entries.pop(call, None)
         if entry is None:
             return
@@ -483,6 +492,22 @@ class ControlChannel:
             entry.written.set_result(None)
         else:
             _refuse(entry.written, entry.what, error or DISK_LATE)
+
+    def _note_audit_fault(self, error: str) -> None:
+        self._state.audit_fault = error
+        if error and self._probe_timer is None:
+            self._probe_timer = self._loop.call_later(PROBE_EVERY_S, self._probe_audit_log)
+
+    def _probe_audit_log(self) -> None:
+        self._probe_timer = None
+        try:
+            if self._state.audit_fault and self._state.has_view:
+                self._report_records()  # the chain has the entries in their order
+                self._channel.post(FROM_GATEWAY.pack(AuditProbe(self._state.view.site)))
+        except Busy:
+            self._note_audit_fault(self._state.audit_fault)
+        except Unreachable:
+            pass  # the gateway ends with its control process
 
     def outcome(self, request_id: str, receiver: SiteId, label: tuple[str, ...], size: int, text: str) -> None:
         """Send the outcome of a forward for the audit log; nobody waits for it."""

@@ -124,6 +124,8 @@ class SiteState:
         """None: the operator has named no collector."""
         self.rules_digest = b""
         """Digest of the view's jurisdictions, groups and policies, for audit entries."""
+        self.audit_fault = ""
+        """Why audit entries cannot be written, so that no request can be forwarded; empty if they can."""
         self.model_changes = 0
         """How often local or known models have changed."""
         self.routings: dict[Hashable, RoutingRequest] = {}
@@ -486,7 +488,7 @@ class SiteState:
             return "the model worker is restarting"
         if not self._has_started:
             return "no model is ready"
-        return ""
+        return "" if self._view.local else self.audit_fault
 
 
 def _wake(requests: set[WaitingRequest]) -> None:

@@ -52,6 +52,8 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
 
     if not state.eligibility(routing).removed and not fails_at(state.view.site):
         return True
+    if state.audit_fault:
+        return False
     if routing.model.follows_demand and not has_replica(state, routing, now_s):
         if may_be_loaded(state, routing):
             state.demand.note_check(state.demand.flow_of(routing), now_s)
@@ -137,6 +139,8 @@ def first_available(
 
 
 def _explain(state: SiteState, routing: RoutingRequest, now_s: float) -> str:
+    if state.audit_fault:
+        return f"it cannot forward requests: {state.audit_fault}"
     if not state.eligibility(routing).removed or state.router.can_answer(routing, now_s):
         return "its recent requests have failed at every site that may answer"
     if reason := find_refusal(state, routing, now_s):

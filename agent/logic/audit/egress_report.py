@@ -23,6 +23,7 @@ from agent.logic.audit.relayed_traffic import RelayedTraffic, is_carried
 from agent.logic.audit.sample_access import AccessReport
 from agent.logic.audit.sent_files import SentFiles
 from agent.logic.audit.sink_batches import EVENTS_OF
+from agent.logic.audit.write_probe import is_probe
 from agent.wire.answers.audit import CommandRow, ReviewRow
 from agent.wire.residency_matching import Group, allowing
 
@@ -122,7 +123,7 @@ class EgressReport:
             Refused: the report has too many lines.
         """
         one = entry.decision
-        if refusal_in(one) is not None or self.access.add(entry):
+        if refusal_in(one) is not None or is_probe(one) or self.access.add(entry):
             return  # nothing has left
         if (review := review_in(entry)) is not None:
             self.reviews.append(review)

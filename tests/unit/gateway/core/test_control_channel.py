@@ -30,6 +30,7 @@ from agent.wire.gateway_control_messages import (
     AttachWorker,
     Audited,
     AuditForward,
+    AuditProbe,
     AuditRefusal,
     Chained,
     ControlMetrics,
@@ -169,6 +170,23 @@ async def test_while_the_disk_does_not_answer_one_request_waits_for_it_and_the_o
     following = asyncio.create_task(leaving(rig))
     await rig.say(Audited((await rig.asked()).call, "full"))
     assert "full" in await following
+
+
+async def test_a_disk_that_has_refused_an_entry_is_tried_until_it_takes_one(rig: Rig, monkeypatch) -> None:
+    monkeypatch.setattr(control_module, "PROBE_EVERY_S", 0.0)
+    state = rig.control._state
+    await rig.say(ViewChange(SiteId(bytes(32)), "berlin", "DE", is_draining=False))
+    assert isinstance(await rig.asked(), ViewInUse)
+    refused = asyncio.create_task(leaving(rig))
+    await rig.say(Audited((await rig.asked()).call, "full"))
+    assert "full" in await refused
+    for error in ("full", ""):
+        assert await rig.asked() == AuditProbe(bytes(32))
+        assert state.audit_fault == "full"
+        await rig.say(Audited(0, error))
+    await rig.say(ViewChange(SiteId(bytes(32)), "berlin", "DE", is_draining=True))
+    assert isinstance(await rig.asked(), ViewInUse)
+    assert not state.audit_fault
 
 
 async def test_entries_go_to_the_journal_once_the_chain_has_all_earlier_ones(tmp_path: Path) -> None:

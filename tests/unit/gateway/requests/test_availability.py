@@ -112,3 +112,12 @@ def test_a_tower_without_requests_believes_the_hubs_that_say_that_the_model_fail
 def test_a_distant_hub_counts_however_many_nearer_ones_fail():
     nearer = [failing(HUB, site=bytes([number]) * 32) for number in range(1, 30)]
     assert can_get_answer(tower(*nearer, replace(OTHER_HUB, rtt_ms=500.0)), ROUTING, "balancer", 0.0)
+
+
+def test_a_tower_that_cannot_write_audit_entries_is_not_available():
+    state = tower(HUB)
+    assert not state.why_not_ready
+    state.audit_fault = "the disk is full"
+    with pytest.raises(Busy, match="cannot forward requests: the disk is full"):
+        first_available(state, [ROUTING], "balancer", 0.0)
+    assert state.why_not_ready == "the disk is full"
