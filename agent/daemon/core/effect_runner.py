@@ -440,9 +440,14 @@ class EffectRunner:
         else:
             self._feed(BlobLoaded(digest, data))
 
-    async def _verified(self, digest: Digest) -> Path:
-        """Return the path of a blob after verifying it; a damaged one is fetched again."""
+    async def _verified(self, digest: Digest, *, is_loaded: bool = False) -> Path:
+        """Return the path of a blob after verifying it; a damaged one is fetched again.
+
+        ``is_loaded``: a running trainer has read it already.
+        """
         try:
+            if is_loaded:
+                return await self._blobs.recently_verified_path(digest)
             return await self._blobs.verified_path(digest)
         except Corruption:
             self._feed(BlobDamaged(digest))
@@ -798,8 +803,8 @@ class EffectRunner:
         event = await self._sums.result(effect)
         self._feed(JobEventReceived(effect.job.id, event))
 
-    async def _path(self, digest: Digest | None) -> Path | None:
-        return None if digest is None else await self._verified(digest)
+    async def _path(self, digest: Digest | None, *, is_loaded: bool = False) -> Path | None:
+        return None if digest is None else await self._verified(digest, is_loaded=is_loaded)
 
     async def _code(self, the_job: Job) -> JobFiles | None:
         """Return the files that were submitted with the job, if it has its own code."""
@@ -809,7 +814,13 @@ class EffectRunner:
         # A site that has all packages does not fetch them.
         has_wheels = the_job.wheels and self._blobs.is_held(Digest(the_job.wheels))
         wheels = Digest(the_job.wheels) if has_wheels else None
-        return JobFiles(await self._verified(Digest(the_job.code)), await self._path(base), await self._path(wheels))
+        # Otherwise a job would spend its rounds reading a base of 140 GB.
+        is_loaded = any(process.job == the_job.id for process in self._trainers.processes())
+        return JobFiles(
+            await self._verified(Digest(the_job.code)),
+            await self._path(base, is_loaded=is_loaded),
+            await self._path(wheels, is_loaded=is_loaded),
+        )
 
     async def _weighted(self, one: Summand) -> WeightedUpdate:
         started_from = await self._path(one.started_from)

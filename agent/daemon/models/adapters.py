@@ -16,7 +16,7 @@ from agent.logic.serving.language_interface import language_signature
 from agent.logic.site.site_events_and_effects import AdapterLoadTimes, BlobDamaged, ModelFailed, ModelReady, SiteEvent
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import BEING_LOADED, base_key, model_key
-from agent.wire.worker_messages import AdapterInMemory, AdapterLoaded, ModelRefused, UnloadModel
+from agent.wire.worker_messages import AdapterInMemory, AdapterLoaded, ModelRefused, ModelUnreadable, UnloadModel
 
 REPORT_EVERY_S = 1.0
 """Adapters may enter and leave an engine's memory with every request."""
@@ -118,13 +118,17 @@ class Adapters:
             for key in [*base.loaded]:
                 self._feed(ModelFailed(key, BEING_LOADED, is_temporary=True))
 
-    def reported(self, message: AdapterLoaded | AdapterInMemory | ModelRefused) -> None:
+    def reported(self, message: AdapterLoaded | AdapterInMemory | ModelRefused | ModelUnreadable) -> None:
         """Handle what a worker says of an adapter."""
         key = message.key
         if key not in self._base_keys:
             return
         base = self._bases[self._base_keys[key]]
-        if isinstance(message, ModelRefused) and message.is_temporary:
+        if isinstance(message, ModelUnreadable):
+            if key in base.loaded or key not in self._postponed:  # each waiting request may report it
+                self._postpone(base, ModelRefused(key, "its file cannot be read", is_temporary=True))
+                self._spawn(self._check_file(base.adapters[key]))
+        elif isinstance(message, ModelRefused) and message.is_temporary:
             self._postpone(base, message)
         elif isinstance(message, ModelRefused):
             self._refuse(ModelFailed(key, message.reason))
@@ -135,6 +139,11 @@ class Adapters:
         elif key not in base.loaded:
             base.loaded.add(key)
             self._tell_ready(base, key)
+
+    async def _check_file(self, version: ModelVersion) -> None:
+        """Have the site fetch a damaged file again, after which it wants the adapter anew."""
+        if (digest := await self._files.damaged(version)) is not None:
+            self._feed(BlobDamaged(digest))
 
     def _postpone(self, base: _Base, refused: ModelRefused) -> None:
         """Send the adapter again later; workers that have it replace it then."""

@@ -280,7 +280,7 @@ class DedicatedWorkers:
     # --- workers ---------------------------------------------------------------------------------
     def reported(self, worker: WorkerProcess, message: Report) -> None:
         """As ``WorkerGroup.reported``."""
-        if isinstance(message, ModelRefused) and message.key != self.source.key:
+        if isinstance(message, ModelRefused | ModelUnreadable) and message.key != self.source.key:
             self._adapters.reported(message)
             return
         placer, at = self._site.placer, self.places.get(worker)

@@ -45,8 +45,13 @@ class ModelFiles:
         is_bundle = version.kind.needs_approval
         # The packages that code brings reach it as a folder.
         digests = (version.manifest, *version.more_files) if is_bundle else version.blobs
+        is_checked_by_worker = version.kind.settings == "onnx" or version.kind.is_adapter
         for digest in digests:
-            descriptors.append(await self._blobs.open_checked(digest, version.bytes))  # noqa: PERF401 - one may fail
+            if is_checked_by_worker:
+                path = await self._blobs.recently_verified_path(digest, version.bytes)
+            else:
+                path = await self._blobs.verified_path(digest)
+            descriptors.append(os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW))
         packages = await self._unpacked(version, descriptors[0]) if is_bundle else ""
         accuracy_min, has_floor = 0.0, False
         if judged is not None and (holdout := self._holdout(version, judged.holdout)):
@@ -85,8 +90,8 @@ class ModelFiles:
             return ""
         bundle = parse_bundle(os.pread(code, BUNDLE_BYTES_MAX + 1, 0))
         wheels = Digest(version.weights)
-        # A site that has all packages does not fetch them.
-        path = await self._blobs.verified_path(wheels) if self._blobs.is_held(wheels) else None
+        # A site that has all packages does not fetch them. Unpacking compares their hashes.
+        path = await self._blobs.recently_verified_path(wheels) if self._blobs.is_held(wheels) else None
         return str(await self._packages.folder(bundle, path) or "")
 
     def _holdout(self, model: ModelVersion, name: str) -> tuple[int, ...]:

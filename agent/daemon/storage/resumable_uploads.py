@@ -130,7 +130,7 @@ class ResumableUploads:
     async def _is_stored(self, digest: Digest) -> bool:
         """Damaged data does not count, so that pushing a model again repairs it."""
         try:
-            await self._blobs.verified_path(digest)
+            await self._blobs.recently_verified_path(digest)
             self._blobs.retain([digest])
         except (Busy, Corruption, NotFound):
             return False

@@ -63,10 +63,9 @@ WAITING_FETCHES_MAX: Final = 10_000
 """The updates of one round. Each holds only the names of its sources."""
 
 VERIFIED_FOR_S: Final = 600.0
-"""Time for which verified data counts as intact: it is still in the page cache, so reading it again proves
-nothing."""
+"""See ``recently_verified_path``."""
 VERIFIED_BYTES: Final = 4 << 30
-"""A blob gets that time for each such size, or a job would spend its rounds reading a base of 140 GB."""
+"""A blob gets that time for each such size, or the site would do little else than read a model of 140 GB."""
 
 VERIFIED_MAX: Final = 10_000
 """Most blobs remembered as intact: the updates of one round."""
@@ -262,10 +261,6 @@ class BlobStore:
         finally:
             cancelled.set()  # or the thread would read on for minutes, and a site that stops would wait for it
 
-    async def open_checked(self, digest: Digest, whole_bytes: int = 0) -> int:
-        """Open the blob for reading, and return the descriptor; otherwise as ``verified_path``."""
-        return os.open(await self.verified_path(digest, whole_bytes), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
-
     def _verify(self, digest: Digest, cancelled: threading.Event) -> None:
         status = self._status(digest)
         for index in range(len(self.fresh_manifest(digest).chunks)):
@@ -276,9 +271,15 @@ class BlobStore:
             raise absent(digest)
         self._note_verified(digest, status, monotonic_s())
 
-    async def verified_path(self, digest: Digest, whole_bytes: int = 0) -> Path:
-        """As ``path``, but verify data that was not verified recently; errors as ``check``.
+    async def verified_path(self, digest: Digest) -> Path:
+        """As ``path``, but verify the data first; errors as ``check``."""
+        await self.check(digest)
+        return self.path(digest)
 
+    async def recently_verified_path(self, digest: Digest, whole_bytes: int = 0) -> Path:
+        """As ``verified_path``, but trust a recent check of a file with the same size and time.
+
+        A failing disk changes neither. So this is only for callers that verify what they read, or read nothing new.
         ``whole_bytes``: the size of the model that the blob belongs to. A larger model is verified less often.
         """
         known = self._verified.get(digest)

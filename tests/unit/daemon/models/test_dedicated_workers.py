@@ -8,11 +8,13 @@ import pytest
 from agent.daemon.health.status import reasons_of
 from agent.daemon.models.health import worker_checks
 from agent.drivers.system.clock import monotonic_s
-from agent.logic.site.site_events_and_effects import LoadModel, ModelFailed, ModelReady, UnloadModel
+from agent.logic.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, ModelReady, UnloadModel
 from agent.wire import gateway_control_messages as local
 from agent.wire import worker_messages
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.membership_records import Device
+from agent.wire.model_kinds import ADAPTER, GGUF
+from agent.wire.worker_settings import EngineSettings
 from tests.unit.daemon.models.fake_workers import Supervised
 
 KEY = local.model_key("reader", "1")
@@ -153,8 +155,7 @@ async def test_a_model_that_waits_for_another_one_tries_again_later_and_is_not_r
     await rig.workers.stop()
 
 
-async def test_a_process_that_starts_again_while_the_file_is_checked_gets_the_model_once(rig, monkeypatch):
-    monkeypatch.setattr("agent.drivers.blobs.blob_store.VERIFIED_FOR_S", -1.0)
+async def test_a_process_that_starts_again_while_the_file_is_checked_gets_the_model_once(rig):
     await rig.load()
     (first,) = rig.children
     first.says(UP)
@@ -296,3 +297,31 @@ async def test_a_model_of_a_server_that_this_site_lacks_is_refused(rig):
     await asyncio.sleep(0)
     assert rig.events == [ModelFailed(KEY, "this site has no [upstreams.small]")]
     assert rig.children == []
+
+
+async def test_an_adapter_that_its_worker_cannot_unpack_is_fetched_and_sent_again(tmp_path, monkeypatch):
+    rig = Rig(tmp_path, monkeypatch, engines={GGUF.engine: EngineSettings(GGUF.engine)})
+    await rig.load(upstream=GGUF.mark)
+    (worker,) = rig.children
+    worker.says(UP)
+    await rig.settled()
+    worker.says(LOADED)
+    digest, key = await rig.blobs.put_bytes(b"adapter"), local.model_key("support", "1")
+    adapter = ModelVersion("support", "1", digest, 7, "onnx", (), upstream=ADAPTER.mark, base="reader:1")
+    rig.workers.model(LoadModel(key, adapter))
+    await rig.settled()
+    worker.says(worker_messages.AdapterLoaded(key))
+    rig.events.clear()
+    worker.sent.clear()
+
+    rig.blobs.path(digest).write_bytes(b"Adapter")
+    worker.says(worker_messages.ModelUnreadable(key), worker_messages.ModelUnreadable(key))
+    await rig.settled()
+    assert rig.events == [ModelFailed(key, "its file cannot be read", is_temporary=True), BlobDamaged(digest)]
+    assert not worker.was_killed
+
+    await rig.blobs.put_bytes(b"adapter")
+    rig.workers.model(LoadModel(key, adapter))
+    await rig.settled()
+    assert [message.key for message in worker.sent] == [key]
+    await rig.workers.stop()

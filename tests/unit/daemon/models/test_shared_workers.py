@@ -282,7 +282,7 @@ async def test_a_new_worker_is_sent_what_may_end_it_last_however_small_that_is(
             await asyncio.sleep(0)
         return pair.blobs.path(digest)
 
-    monkeypatch.setattr(pair.blobs, "verified_path", verified_path)
+    monkeypatch.setattr(pair.blobs, "recently_verified_path", verified_path)
     await pair.says(0, READY)
     assert pair.loads(0)[-2:] == [good, bad]
     await pair.workers.stop()

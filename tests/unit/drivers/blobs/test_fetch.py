@@ -192,12 +192,12 @@ async def test_the_same_bytes_put_again_heal_a_damaged_blob(tmp_path: Path) -> N
 async def test_a_file_that_changed_since_it_was_checked_is_checked_again(tmp_path: Path) -> None:
     store = sink(tmp_path)
     digest = await store.put_bytes(DATA)
-    assert (await store.verified_path(digest)).read_bytes() == DATA
+    assert (await store.recently_verified_path(digest)).read_bytes() == DATA
     os.utime(store.path(digest), ns=(1, 1))
-    assert (await store.verified_path(digest)).read_bytes() == DATA
+    assert (await store.recently_verified_path(digest)).read_bytes() == DATA
     store.path(digest).write_bytes(DATA[:-1] + b"?")
     with pytest.raises(Corruption):
-        await store.verified_path(digest)
+        await store.recently_verified_path(digest)
 
 
 async def test_two_callers_share_one_fetch(tmp_path: Path, origin: tuple[FromStore, Digest]) -> None:
@@ -385,8 +385,8 @@ async def test_the_file_of_a_long_fetch_is_checked_before_its_use(
     await fetching
     verify = store._verify
     monkeypatch.setattr(store, "_verify", lambda *given: checked.append(verify(*given)))
-    os.close(await store.open_checked(digest))
-    os.close(await store.open_checked(digest))
+    await store.recently_verified_path(digest)
+    await store.recently_verified_path(digest)
     assert len(checked) == checks
 
 

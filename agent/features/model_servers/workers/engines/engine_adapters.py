@@ -26,7 +26,7 @@ from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import AtollError, Busy, Malformed, Unreachable, UsageError
 from agent.logic.serving.language_tasks import GENERATE
 from agent.wire.limits import ADAPTERS_MAX
-from agent.wire.worker_messages import AdapterInMemory, AdapterLoaded, LoadModel
+from agent.wire.worker_messages import AdapterInMemory, AdapterLoaded, LoadModel, ModelUnreadable
 from agent.workers.runtime.control_channel import refusal
 
 SETTLE_S: Final = 0.5
@@ -128,7 +128,7 @@ class EngineAdapters:
             self._mark_ready(held)
             self._report(AdapterInMemory(message.key, held.load_us))
             return
-        _unpack_into(folder, descriptor)
+        self._unpack_into(folder, descriptor, message.key)
         adapter = Adapter(name, folder, _read_rank(folder))
         self._engine.check_adapter(adapter)
         held = HeldAdapter(message, adapter, os.dup(descriptor))
@@ -273,10 +273,22 @@ class EngineAdapters:
         if folder.exists():
             return
         try:
-            _unpack_into(folder, held.archive)
+            self._unpack_into(folder, held.archive, held.message.key)
         except (Malformed, OSError) as error:
             shutil.rmtree(folder, ignore_errors=True)
             raise _cannot_unpack(error) from None
+
+    def _unpack_into(self, folder: Path, archive: int, key: bytes) -> None:
+        """As ``unpack_archive``, but leave the disk's reserve to the site's database, and report damage."""
+        if shutil.disk_usage(folder.parent).free < os.fstat(archive).st_size + RESERVE_BYTES:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        folder.mkdir()
+        try:
+            unpack_archive(archive, folder)
+        except (Malformed, OSError) as error:
+            if isinstance(error, Malformed) or error.errno == errno.EIO:
+                self._report(ModelUnreadable(key))
+            raise
 
     def _use_if_loaded(self, held: HeldAdapter) -> bool:
         with self._lock:
@@ -318,14 +330,6 @@ class EngineAdapters:
             self._is_stuck = True
             self._on_silence()
             raise
-
-
-def _unpack_into(folder: Path, archive: int) -> None:
-    """As ``unpack_archive``, but leave the disk's reserve to the site's database."""
-    if shutil.disk_usage(folder.parent).free < os.fstat(archive).st_size + RESERVE_BYTES:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-    folder.mkdir()
-    unpack_archive(archive, folder)
 
 
 def _cannot_unpack(error: Exception) -> Busy:
