@@ -6,7 +6,8 @@ restored or cloned, and of two copies the one with the higher sequence number is
 A restricted ledger may have no copy. So it has a *receipt*: a ledger without rows, which any site may keep
 because it names no application or model. A receipt without its ledger shows that usage is lost.
 
-A *gap* is a ledger without rows too. It is copied like any other, so it outlives its site.
+A *gap* is a ledger without rows too. It is copied like any other, so it outlives its site. A gap that ends at
+0 is a *mark* (``agent.features.applications.logic.usage.departures``).
 """
 
 from typing import Annotated, Final

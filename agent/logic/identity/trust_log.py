@@ -267,6 +267,15 @@ class TrustLog:
         actions = (node.action for node in self._tree.valid())
         return {action.name for action in actions if isinstance(action, RevokeSite) and action.name}
 
+    def site_revocations(self) -> list[tuple[RevokeSite, float]]:
+        """Return each revocation of a site with its Unix time, by its author's clock."""
+        nodes = ((node.action, node.data) for node in self._tree.valid())
+        return [
+            (action, read_entry(data)[0].content.at_ms / 1000)
+            for action, data in nodes
+            if isinstance(action, RevokeSite) and action.site in self.revoked()
+        ]
+
     def reasons(self) -> Mapping[bytes, str]:
         """The revoked ids with the reason given for each; may be empty text."""
         return self._conclusion.reasons

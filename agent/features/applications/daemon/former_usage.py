@@ -8,7 +8,9 @@ from pathlib import Path
 from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
 from agent.features.applications.drivers.usage_store import UsageStore
+from agent.features.applications.logic.usage.departures import FOR_GOOD, make_mark
 from agent.foundation.errors import AtollError
+from agent.foundation.ids import SiteId
 from agent.logic.identity.expired_certificate_instructions import find_former_folder
 
 
@@ -29,13 +31,13 @@ def _take_folder(folder: Path, settings: SiteSettings, keys: keystore.SiteKeys) 
             return ""
         if (jurisdiction := former.identity.claims.jurisdiction) != keys.identity.claims.jurisdiction:
             return f"the usage in {folder} is NOT taken over, because it was counted in {jurisdiction}"
-        _merge_copy(files, settings)
+        _merge_copy(files, settings, former.site)
     except (AtollError, OSError) as error:  # the site has joined all the same
         return f"the usage in {folder} is NOT all taken over, so keep the directory: {error}"
     return f"the usage in {folder} is taken over"
 
 
-def _merge_copy(files: list[Path], settings: SiteSettings) -> None:
+def _merge_copy(files: list[Path], settings: SiteSettings, former_site: SiteId) -> None:
     """SQLite writes to a file that it opens, and the former folder is to stay as it is."""
     with tempfile.TemporaryDirectory(dir=settings.state_dir) as copies:
         for path in files:
@@ -43,3 +45,4 @@ def _merge_copy(files: list[Path], settings: SiteSettings) -> None:
         copy = Path(copies, settings.usage_path.name)
         with closing(UsageStore(settings.usage_path)) as store, closing(UsageStore(copy)) as former:
             store.merge_store(former)
+            store.merge([make_mark(former_site, "handed over", FOR_GOOD)])

@@ -21,6 +21,7 @@ from agent.drivers.database.sqlite_files import (
     open_store,
     set_aside,
 )
+from agent.features.applications.logic.usage.departures import MARK_GAP
 from agent.features.applications.logic.usage.query import KEPT_DAYS, UsageQuery
 from agent.features.applications.logic.usage.sums import sum_page
 from agent.foundation.errors import Malformed, Refused, StoreFault
@@ -168,7 +169,7 @@ class UsageStore:
         """Delete old ledgers, but only if enough newer ones exist: a clock that is years ahead must not erase all."""
         starts = sorted({head.ledger.start for head in self.list_heads()}, reverse=True)
         expired = {start for start in starts[KEPT_S // LEDGER_S + 1 :] if start < now - KEPT_S}
-        self.keep_only(lambda ledger: ledger.start not in expired)
+        self.keep_only(lambda ledger: ledger.start not in expired or ledger.gap == MARK_GAP)
 
     def keep_only(self, is_kept: Callable[[Ledger], bool]) -> None:
         """Erase the other ledgers, with their receipts."""

@@ -1,6 +1,7 @@
 """Wires the usage of applications."""
 
 import asyncio
+import math
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -26,6 +27,7 @@ from agent.features.applications.daemon.usage.replication import UsageReplicatio
 from agent.features.applications.daemon.usage.revocation_watch import RevocationWatch
 from agent.features.applications.daemon.usage.site_usage import SiteUsage
 from agent.features.applications.drivers.usage_store import UsageStore
+from agent.features.applications.logic.usage.departures import HAND_OVER_LASTS_S, make_mark
 from agent.features.applications.logic.usage.query import read_query
 from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.ids import SiteId
@@ -66,6 +68,7 @@ async def wire_usage(core: Core) -> UsageFeature:
         partial(list_entries, core.site),
         partial(_find_place, core),
         partial(_find_last_name, core),
+        partial(_list_former_sites, core),
     )
     gateway = GatewayUsage(core, usage, fleet, inference.post)
     gaps = UsageGaps(core.site, core.store, usage)
@@ -101,7 +104,12 @@ async def wire_usage(core: Core) -> UsageFeature:
         if counted is not None:
             with suppress(TimeoutError, StoreFault, Busy):
                 async with asyncio.timeout(HAND_OVER_S):
-                    is_handed_over = await copies.hand_over() and not counted.has_unreported_quotas
+                    is_copied = await copies.hand_over()
+                    if is_copied and not is_busy:
+                        mark = make_mark(core.site.me, "handed over", int(wall_s()) + HAND_OVER_LASTS_S)
+                        await usage.use(partial(UsageStore.merge, parts=[mark]))
+                        is_copied = await copies.hand_over()
+                    is_handed_over = is_copied and not counted.has_unreported_quotas
         return UsageClosed(is_busy=is_busy, is_handed_over=is_handed_over, keeps_answering=gateway.has_other_callers())
 
     async def close() -> None:
@@ -136,6 +144,11 @@ def _list_sites(core: Core) -> dict[SiteId, str]:
     return names
 
 
+def _list_former_sites(core: Core) -> dict[SiteId, float]:
+    revoked = {SiteId(action.site): at for action, at in core.site.trust.site_revocations()}
+    return dict.fromkeys(core.site.identities.retired(), math.inf) | revoked
+
+
 def _find_place(core: Core, other: SiteId) -> str:
     identity = core.site.identity if other == core.site.me else core.site.identities.get(other)
     return "" if identity is None else identity.claims.jurisdiction
@@ -143,4 +156,6 @@ def _find_place(core: Core, other: SiteId) -> str:
 
 def _find_last_name(core: Core, other: SiteId) -> str:
     identity = core.site.identities.known(other)
-    return "" if identity is None else identity.claims.name
+    if identity is not None:
+        return identity.claims.name
+    return next((action.name for action, _ in core.site.trust.site_revocations() if action.site == other), "")

@@ -7,6 +7,7 @@ If no site may get all ledgers, the report is made in parts. A ledger belongs to
 """
 
 import asyncio
+import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
@@ -17,12 +18,13 @@ from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.features.applications.daemon.usage.site_usage import pack_json, unpack_json
 from agent.features.applications.logic.answers import UsageReport
+from agent.features.applications.logic.usage.departures import find_doubtful
 from agent.features.applications.logic.usage.gaps import describe_gaps
 from agent.features.applications.logic.usage.query import KEPT_DAYS, UsageQuery, read_query
 from agent.features.applications.logic.usage.sums import Sums, add_figures, list_rows, list_targets
 from agent.foundation.errors import Malformed, Unreachable, UsageError, Withheld
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.foundation.ids import SiteId
+from agent.foundation.ids import SiteId, short
 from agent.logic.serving.error_responses import TooLarge
 from agent.logic.training.origin_policy import WITHHELD
 from agent.wire.documents.application import ApplicationEntry
@@ -46,6 +48,12 @@ SEARCH_S_MAX: Final = 2.0
 STEP_S_MAX: Final = 900.0
 """For all sites together. Each question has a much shorter limit of its own."""
 LOSS: Final = "it has counted usage with a residency in or near these days, of which no responding site has a copy"
+NO_HAND_OVER: Final = (
+    "it was revoked or replaced without handing over its usage, so its last requests may be missing;"
+    " if its state directory still exists, let that machine join again"
+)
+LATER_DAYS: Final = 90
+"""How far after a report's last day copies of a former site are looked for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +68,8 @@ class FleetUsage:
     """Returns the jurisdiction of a site."""
     find_last_name: Callable[[SiteId], str] = lambda _: ""
     """Returns the name of a retired site, if this site still knows it. Its ledgers may have an earlier one."""
+    list_former_sites: Callable[[], Mapping[SiteId, float]] = dict
+    """Returns the revoked and replaced sites; see ``find_doubtful``."""
 
     async def report(self, query: UsageQuery) -> UsageReport:
         """Return what the present recipient may get.
@@ -79,6 +89,7 @@ class FleetUsage:
         )
         lost = _find_lost(lists.answers)
         gaps = [head.ledger for listed in lists.answers.values() for head in listed.gaps]
+        doubtful = await self._find_doubtful(asked, lists.answers)
         _drop_reported(lists.answers, query.withheld_from, earlier)
         sums, counted = await self._sum_ledgers(asked, lists, sites)
         problems = {name: listed.problem for name, listed in lists.answers.items() if listed.problem}
@@ -89,6 +100,8 @@ class FleetUsage:
         copied_until = _name_owners(absent, names, sites)
         for name in sorted({names.get(receipt.site, receipt.site_name) for receipt in lost}):
             _add_problem(problems, name, LOSS)
+        for site in doubtful:
+            _add_problem(problems, names.get(site) or self.find_last_name(site) or short(site), NO_HAND_OVER)
         for name, gap in describe_gaps(gaps, query, names):
             _add_problem(problems, name, gap)
         if withholding := _list_withholding(lists.answers, sites):
@@ -112,6 +125,19 @@ class FleetUsage:
             rows=await asyncio.to_thread(list_rows, query.by, sums),
             targets=await asyncio.to_thread(list_targets, query, sums, self.list_entries()),
         )
+
+    async def _find_doubtful(self, query: UsageQuery, lists: Mapping[str, LedgerList]) -> list[SiteId]:
+        """Return the former sites that may have served requests on these days of which nobody has a copy."""
+        heads = _list_heads(lists)
+        doubtful = find_doubtful(self.list_former_sites(), heads, query.start, query.end)
+        if later := [
+            at for at in doubtful.values() if query.end < at < math.inf
+        ]:  # copies of later days would prove it
+            until = min(datetime.fromtimestamp(max(later), query.zone).date(), query.until + timedelta(LATER_DAYS))
+            wanted = LedgersRequest(tuple(replace(query, since=query.until, until=until).spell().items()))
+            found = await ask_fleet(lists, lambda name: self._list_ledgers(name, wanted), sites_max=None)
+            doubtful = find_doubtful(doubtful, _list_heads(found.answers), query.start, query.end)
+        return [*doubtful]
 
     async def is_kept_elsewhere(self, heads: list[LedgerHead], now: float) -> bool:
         """Whether others have the copies that this site keeps for members, which may be lost or restored."""
@@ -187,6 +213,10 @@ class FleetUsage:
             if page.next is not None:
                 waiting.append(replace(wanted, after=page.next))
         return sums
+
+
+def _list_heads(lists: Mapping[str, LedgerList]) -> list[LedgerHead]:
+    return [head for listed in lists.values() for head in (*listed.heads, *listed.gaps)]
 
 
 def _add_problem(problems: dict[str, str], site: str, problem: str) -> None:

@@ -14,6 +14,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.features.applications.daemon.usage.site_usage import SiteUsage
 from agent.features.applications.drivers.usage_store import UsageStore
+from agent.features.applications.logic.usage.departures import make_mark
 from agent.features.applications.logic.usage.gaps import REMEMBERED_S, OlderSite, follow_older_sites, make_gap
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Malformed
@@ -58,6 +59,7 @@ class UsageGaps:
         async with self._lock:
             if self._older is None:
                 await self._write_own()
+                await self._mark_predecessors()
                 self._older = await self._load()
             site = self._site
             members = site.swim.members()
@@ -84,6 +86,13 @@ class UsageGaps:
         if not any(ledger.gap and ledger.gap.until == since for ledger in own):
             gap = make_gap(site.me, site.identity.claims.name, Gap(since, site.swim.record.boot_epoch))
             await self._usage.use(partial(UsageStore.merge, parts=[gap]))
+
+    async def _mark_predecessors(self) -> None:
+        """The certificate tells when they were replaced, but only until it is renewed."""
+        identity = self._site.identity
+        if formers := identity.claims.replaces:
+            marks = [make_mark(former, "replaced", int(identity.begins_at.timestamp())) for former in formers]
+            await self._usage.use(partial(UsageStore.merge, parts=marks))
 
     async def _load(self) -> tuple[OlderSite, ...]:
         stored = await read_meta(self._store, KEY)

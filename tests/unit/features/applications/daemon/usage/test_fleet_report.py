@@ -1,5 +1,6 @@
 """Reports over the real stores of several sites, of which some fail."""
 
+import math
 from dataclasses import replace
 from datetime import UTC
 from functools import partial
@@ -15,6 +16,7 @@ from agent.features.applications.daemon.usage.site_usage import SiteUsage, pack_
 from agent.features.applications.drivers.usage_store import UsageStore
 from agent.features.applications.logic.limits.coordinator import Coordinator
 from agent.features.applications.logic.usage import sums
+from agent.features.applications.logic.usage.departures import FOR_GOOD, make_mark
 from agent.features.applications.logic.usage.gaps import make_gap
 from agent.features.applications.logic.usage.query import read_query
 from agent.foundation.errors import TooOld, Unreachable, UsageError, Withheld
@@ -92,6 +94,39 @@ async def test_a_retired_site_is_reported_from_its_copy(sites):
     del sites.names[site_id("tower")]
     report = await sites.report()
     assert (summary(report), report["copied_until"]) == ((1, True), {"tower": NOW})
+
+
+DAY_S = 86_400
+
+
+@pytest.mark.parametrize(
+    ("gone_at", "marks", "days", "is_complete"),
+    [
+        (NOW + 60, {}, {}, False),
+        (NOW + 60, {"handed over": NOW + 300}, {}, True),
+        (NOW + 900, {"handed over": NOW + 300}, {}, False),
+        (NOW + 60, {}, {"since": "2026-11-11"}, True),
+        (NOW + 60, {}, {"month": "2026-09"}, True),
+        (NOW + 2 * DAY_S, {}, {"since": "2026-11-11"}, False),
+        (math.inf, {}, {"since": "2026-11-11"}, False),
+        (math.inf, {"replaced": NOW + 60}, {}, False),
+        (math.inf, {"replaced": NOW + 60}, {"since": "2026-11-11"}, True),
+        (math.inf, {"replaced": NOW + 60, "handed over": FOR_GOOD}, {}, True),
+    ],
+)
+async def test_a_former_site_leaves_the_days_incomplete_that_it_has_not_handed_over(
+    sites, monkeypatch, gone_at, marks, days, is_complete
+):
+    monkeypatch.setattr(site_usage, "wall_s", lambda: NOW + 3 * DAY_S)
+    tower = site_id("tower")
+    parts = [make_mark(tower, mark, at) for mark, at in marks.items()]
+    await sites.usage["hub"].use(partial(UsageStore.merge, parts=parts))
+    fleet = FleetUsage(
+        sites, lambda: {site_id("hub"): "hub"}, dict, lambda _: "DE", lambda _: "tower", lambda: {tower: gone_at}
+    )
+    report = await fleet.report(read_query(days, NOW + 3 * DAY_S))
+    assert report["is_complete"] == is_complete
+    assert is_complete or "without handing over" in report["problems"]["tower"]
 
 
 async def test_pages_of_ledgers_and_sums_add_up_and_too_many_rows_are_refused(sites, monkeypatch):

@@ -46,7 +46,7 @@ class Hub:
         self.now += DAY_S
         site = SimpleNamespace(
             me=site_id("hub"),
-            identity=SimpleNamespace(claims=SimpleNamespace(name="hub")),
+            identity=SimpleNamespace(claims=SimpleNamespace(name="hub", replaces=())),
             trust=SimpleNamespace(revoked=lambda: self.revoked),
             identities=SimpleNamespace(retired=set),
             swim=SimpleNamespace(members=lambda: self.members, record=SimpleNamespace(boot_epoch=self.now)),
