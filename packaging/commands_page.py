@@ -24,7 +24,7 @@ A jurisdiction is the code of a country (ISO 3166-1, such as `DE`) or a zone of 
 """
 EXIT_CODES = {
     0: "done",
-    1: "it failed, or what it has checked is wrong",
+    1: "it failed, what it has checked is wrong, or its report lacks a site and says `INCOMPLETE` on standard error",
     2: "wrong usage",
     3: (
         "`atoll diff`: something differs; `atoll join` without a token: "

@@ -12,7 +12,7 @@ from agent.cli.command_for_client import PUSH
 from agent.cli.jobs.control import cancel_job, pause_job, resume_job
 from agent.cli.jobs.extend import extend_job
 from agent.cli.jobs.result import read_result_options, write_result
-from agent.cli.jobs.status import read_all_rounds
+from agent.cli.jobs.status import conclude_job_report, read_all_rounds
 from agent.cli.jobs.submit import read_submit_options, submit_job
 from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
 from agent.cli.models.catalog_changes import DIFFERS, read_apply_options
@@ -20,6 +20,7 @@ from agent.cli.models.catalog_file_commands import apply_file, diff_file
 from agent.cli.models.push import push_for_client
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.client import Json
+from agent.cli.shared.reporting import reporting_to
 
 Operation: TypeAlias = Callable[[argparse.Namespace, Caller], tuple[Json, int]]
 """Returns what a command prints with ``--json``, and its exit code."""
@@ -35,6 +36,12 @@ def _apply(args: argparse.Namespace, caller: Caller) -> Json:
     if patience is not None:
         wait_for_deployments(caller, changes.deployments, patience)
     return changes.as_apply_json()
+
+
+def _show_job(args: argparse.Namespace, caller: Caller) -> tuple[Json, int]:
+    answer = read_all_rounds(caller.client.for_job(args.job), args.job)
+    with reporting_to(caller.reporter):
+        return answer, conclude_job_report(answer)
 
 
 def _diff(args: argparse.Namespace, caller: Caller) -> tuple[Json, int]:
@@ -56,7 +63,7 @@ OPERATIONS: Mapping[str, Operation] = {
     "cluster.tables:members": _succeeding(lambda args, caller: read_members(caller.client, args)),
     "cluster.tables:models": _succeeding(lambda _, caller: caller.client.get("/1/models")),
     "jobs.status:list_jobs": _succeeding(lambda _, caller: caller.client.get("/1/jobs", reasons="1")),
-    "jobs.status:show": _succeeding(lambda args, caller: read_all_rounds(caller.client.for_job(args.job), args.job)),
+    "jobs.status:show": _show_job,
     PUSH: _succeeding(push_for_client),
     "models.catalog_file_commands:apply": _succeeding(_apply),
     "models.catalog_file_commands:diff": _diff,

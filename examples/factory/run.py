@@ -132,7 +132,7 @@ class Story:
         return next(iter(self.clients[name].run("stream list")["sites"][0]["streams"]), {})
 
     def learning(self, name):
-        return next(iter(self.clients[name].run("learning status")["datasets"]), {})
+        return next(iter(self.clients[name].run("learning status", check=False)["datasets"]), {})
 
     def until_all(self, what, look):
         for name in PLANTS:

@@ -78,7 +78,7 @@ class Story:
     def serve_the_east(self) -> None:
         step("Morning: all requests arrive in the east, and the tower there takes the model for pictures")
         self.wait_for_answer("scanner", "from tower-east", lambda record: record.served_by == "tower-east")
-        self.core.atoll("model", "status", "digits")
+        self.core.atoll("model", "status", "digits", check=False)
 
     def roll_out(self) -> None:
         step(f"The core trains on {len(self.training_pictures.digits):,} pictures, and the result rolls out in waves")
@@ -86,7 +86,7 @@ class Story:
         self.core.atoll("job", "submit", HERE / "job.toml", "--watch")
         self.wait_for_answer("scanner", "from the new version", lambda record: record.version != "1")
         self.wait_until("the rollout has ended", self.has_rolled_out)
-        self.core.atoll("rollout", "status", "digits")
+        self.core.atoll("rollout", "status", "digits", check=False)
 
     def fall_quiet(self) -> None:
         step("Noon: the east falls quiet, and its tower gives up the model")
@@ -96,7 +96,7 @@ class Story:
     def serve_the_west(self) -> None:
         step("Evening: demand moves west, where the hub takes the model for its small tower")
         self.wait_for_answer("scanner", "from hub-west", lambda record: record.served_by == "hub-west")
-        self.core.atoll("model", "status", "digits")
+        self.core.atoll("model", "status", "digits", check=False)
 
     def break_the_server(self) -> None:
         step("The core's model server slows down, and then fails every request; the hubs' small model takes over")
@@ -105,7 +105,7 @@ class Story:
         self.server.is_broken = True
         self.wait_for_answer("helpdesk", "from the fallback", lambda record: record.is_fallback)
         self.wait_until("the core reports the failure", lambda: "core" in self.sites_with("chat", "failing"))
-        self.core.atoll("model", "status", "chat")
+        self.core.atoll("model", "status", "chat", check=False)
 
     def kill_a_hub(self) -> None:
         step("The western hub dies, and other sites take its work")
@@ -146,11 +146,11 @@ class Story:
         return differences
 
     def has_rolled_out(self) -> bool:
-        rollouts = self.admin.run("rollout status", "digits")["rollouts"]
+        rollouts = self.admin.run("rollout status", "digits", check=False)["rollouts"]
         return any(rollout["established"] == rollout["version"] != "1" for rollout in rollouts)
 
     def sites_with(self, model: str, state: str) -> list[str]:
-        rows = self.admin.run("model status", model)["sites"]
+        rows = self.admin.run("model status", model, check=False)["sites"]
         return [row["site"] for row in rows if row["state"] == state]
 
     def wait_until(self, what: str, look: Callable[[], T]) -> T:

@@ -100,7 +100,7 @@ class Story:
         """Print the job's rounds until it has reached something, and return its state."""
 
         def look():
-            job = self.watcher.run(f"job show {self.job_id}")
+            job = self.watcher.run(f"job show {self.job_id}", check=False)  # sites are off at times
             for done in job["rounds_done"][self.rounds_shown :]:
                 counted = ", ".join(f"{update['name']} {update['samples']}" for update in done["counted"])
                 say(f"round {done['round']:2}  aggregator {done['aggregator']}  samples: {counted}")

@@ -107,7 +107,7 @@ class Story:
             self.cameras[name].film(began, frames)
 
     def learning(self, shop):
-        return self.fleet.site(shop).json("learning", "status")["datasets"][0]
+        return self.fleet.site(shop).json("learning", "status", check=False)["datasets"][0]
 
     def is_labelled(self, shop):
         status = self.learning(shop)

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 import psutil
+from exit_codes import has_succeeded
 from preloaded import Process, preloaded
 
 from agent.cli.shared.client import AdminClient
@@ -202,7 +203,7 @@ class Daemon:
         else:
             done = preloaded(for_sites=arguments[:2] in WITH_TRAINERS).run(words, self.space, text, timeout_s)
         if ok:
-            assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}\n{self.log()}"
+            assert has_succeeded(arguments, done), f"{arguments}: {done.stdout}{done.stderr}\n{self.log()}"
         return done
 
     def forget_the_tokens_addresses(self) -> None:

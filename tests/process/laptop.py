@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from daemon_cluster import ATOLL, CLI_S_MAX, ROOT, Daemon
+from exit_codes import has_succeeded
 
 LOGIN_PORT = 8004
 DOUBLE = ROOT / "examples/double.onnx"
@@ -36,8 +37,9 @@ class Laptop:
                 output, errors = process.communicate(text, CLI_S_MAX)
             finally:
                 process.kill()
-        assert (process.returncode == 0) == ok, f"{arguments}: {output}{errors}"
-        return subprocess.CompletedProcess(arguments, process.returncode, output, errors)
+        done = subprocess.CompletedProcess(arguments, process.returncode, output, errors)
+        assert has_succeeded(arguments, done) if ok else done.returncode, f"{arguments}: {output}{errors}"
+        return done
 
     def json(self, *arguments):
         return json.loads(self.cli(*arguments, "--json").stdout)

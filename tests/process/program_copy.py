@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 from daemon_cluster import CLI_S_MAX, ROOT, Daemon, patient
+from exit_codes import has_succeeded
 
 
 def copy_without(folder, removed):
@@ -27,5 +28,5 @@ class SiteOfCopy(Daemon):
     def cli(self, *arguments, ok=True):
         command = [*self.program, *arguments, "--config", str(self.config)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=patient(CLI_S_MAX), check=False)
-        assert done.returncode == 0 or not ok, f"{arguments}: {done.stdout}{done.stderr}\n{self.log()}"
+        assert has_succeeded(arguments, done) or not ok, f"{arguments}: {done.stdout}{done.stderr}\n{self.log()}"
         return done

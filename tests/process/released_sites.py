@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Self
 
 from daemon_cluster import CLI_S_MAX, PASSPHRASE, ROOT
+from exit_codes import has_succeeded
 from nat_networks import NetworkSite
 
 from tests.packaged_python import packaged_python
@@ -59,7 +60,7 @@ class ReleasedSite(NetworkSite):
             input=text,
             check=False,
         )
-        assert done.returncode == 0 or not ok, f"{arguments}: {done.stdout}{done.stderr}"
+        assert has_succeeded(arguments, done) or not ok, f"{arguments}: {done.stdout}{done.stderr}"
         return done
 
     def found(self, jurisdiction: str = "DE") -> Self:

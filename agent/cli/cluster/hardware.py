@@ -4,6 +4,7 @@ import argparse
 
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.config_lookup import admin_client, effective_settings
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import clean, format_site_note, print_json, print_table
 from agent.cli.shared.site_queries import list_members
 from agent.config.sections.site import HardwareSection
@@ -80,7 +81,7 @@ def _fleet(args: argparse.Namespace) -> int:
             for site in sites
         ]
         print_json({"sites": rows, "silent": problems, "unanswered": found.list_unanswered()})
-        return 0
+        return conclude_report(found.list_unanswered())
     columns = sorted({name for site in sites for name in site.versions})
     print_table(
         ("site", "machine", "profile", *(clean(name.replace("_", " ")) for name in columns)),
@@ -92,4 +93,4 @@ def _fleet(args: argparse.Namespace) -> int:
             print(f"{clean(name)}: {clean(text)}")
     for name, problem in problems.items():
         print(format_site_note(name, problem))
-    return 0
+    return conclude_report(found.list_unanswered())

@@ -36,11 +36,13 @@ from agent.cli.jobs.training_formatting import (
 )
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.ledger_output import LedgerOutput
 from agent.cli.shared.output import clean, print_json, print_table, print_unanswered
 from agent.drivers.system.feature_registry import load_part
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import Unreachable
+from agent.foundation.fleet_answers import Unanswered
 from agent.wire.answers.jobs import (
     EvaluatedRound,
     JobDetails,
@@ -131,8 +133,8 @@ def show(args: argparse.Namespace) -> int:
     """Print one job's rounds, and who was counted in each."""
     client = admin_client(args).for_job(args.job)
     if args.json:
-        print_json(read_all_rounds(client, args.job))
-        return 0
+        print_json(whole := read_all_rounds(client, args.job))
+        return conclude_job_report(whole)
     answer = read_last_rounds(client, args.job)
     print(
         f"{clean(answer.id)}: {clean(answer.state)}, round {rounds_done(answer)},"
@@ -177,7 +179,12 @@ def show(args: argparse.Namespace) -> int:
         _print_election(region.election)
         _print_participants(region.participants)
         print_unanswered(region.unanswered, "no state from")
-    return 0
+    return conclude_job_report(answer)
+
+
+def conclude_job_report(answer: Json) -> int:
+    """As ``conclude_report``, for a job in full."""
+    return conclude_report(map(Unanswered.read, answer.get("unanswered", ())))
 
 
 def _progress(answer: JobDetails) -> Iterator[str]:

@@ -12,6 +12,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import list_downloads
 from agent.cli.shared.download_text import describe_download, summarize_downloads
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.model_queries import list_rollouts, suggest_model
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, span
 from agent.cli.shared.reporting import note
@@ -35,10 +36,11 @@ def status(args: argparse.Namespace) -> int:
     if args.model and not rows:
         raise _no_rollout(client, args.model)
     first_versions = [] if args.model else list_first_versions(client, "")
+    unanswered = merge_unanswered(row.unanswered for row in rows)
     if args.json:
         more = {"without_waves": first_versions} if first_versions else {}
-        print_json({"rollouts": rows, "unanswered": merge_unanswered(row.unanswered for row in rows), **more})
-        return 0
+        print_json({"rollouts": rows, "unanswered": unanswered, **more})
+        return conclude_report(unanswered)
     if not rows:
         print("There are no rollouts.")
     for row in rows:
@@ -48,7 +50,7 @@ def status(args: argparse.Namespace) -> int:
     for first in first_versions:
         print(f"{clean(first.model)}: version {clean(first.version)} was deployed without waves")
         print_checks(first.checks)
-    return 0
+    return conclude_report(unanswered)
 
 
 def pause(args: argparse.Namespace) -> int:

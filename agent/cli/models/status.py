@@ -7,6 +7,7 @@ from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, open_scaling_repor
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_text import describe_figures, explain_download, rank_slowest_first, summarize_downloads
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.model_queries import describe_engine, suggest_model
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, print_unanswered
 from agent.foundation.errors import NotFound
@@ -61,15 +62,15 @@ def status(args: argparse.Namespace) -> int:
                 "files": files,
             }
         )
-        return 0
-    nothing = "No site has a replica now." if placement.models else "Nothing is served or downloaded."
-    _print_site_rows(_with_pending(rows, pending), nothing)
-    _print_silent_sites(found)
-    if name:
-        _print_engines(models)
-    _print_files(files, is_detailed=bool(name))
-    scaling.show(placement, is_detailed=bool(name))
-    return 0
+    else:
+        nothing = "No site has a replica now." if placement.models else "Nothing is served or downloaded."
+        _print_site_rows(_with_pending(rows, pending), nothing)
+        _print_silent_sites(found)
+        if name:
+            _print_engines(models)
+        _print_files(files, is_detailed=bool(name))
+        scaling.show(placement, is_detailed=bool(name))
+    return conclude_report([*(found.unanswered or ()), *placement.unanswered], also_lacks=placement.partial)
 
 
 def _complete_reasons(client: AdminClient, models: list[ListedVersion]) -> None:

@@ -15,6 +15,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import list_downloads
 from agent.cli.shared.download_text import describe_download, summarize_downloads
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span, utc
 from agent.cli.shared.site_queries import list_members, read_status
 from agent.cli.shared.text_files import unreadable
@@ -164,7 +165,7 @@ def status(args: argparse.Namespace) -> int:
     found = _read_upgrade(args)
     if args.json:
         print_json(found)
-        return 0
+        return conclude_report(found.release.unanswered if found.release else ())
     print(f"this site runs Atoll {clean(found.version)}")
     if (release := found.release) is None:
         print("There has been no upgrade.")
@@ -176,7 +177,7 @@ def status(args: argparse.Namespace) -> int:
             print(f"download   {clean(row.site)}: {describe_download(row)}")
         if len(rows) > ROWS_MAX:
             print(f"these are the slowest of {summarize_downloads(rows)}")
-    return 0
+    return conclude_report(release.unanswered)
 
 
 def _read_upgrade(args: argparse.Namespace) -> Upgrade:

@@ -4,6 +4,7 @@ The video comes as a recorder's clips, which wait for the model. A busy machine 
 """
 
 import csv
+import json
 import random
 import shutil
 import urllib.request
@@ -183,9 +184,11 @@ def test_shops_that_are_off_are_named_in_the_file_and_fail_the_command(chain):
 
 
 def test_totals_stay_within_their_residency(chain):
-    sites = chain.shops[1].json("stream", "counts", "--fleet", *chain.days)["sites"]
+    done = chain.shops[1].cli("stream", "counts", "--fleet", "--json", *chain.days, ok=False)
+    assert (done.returncode, "INCOMPLETE" in done.stderr) == (1, True)
+    sites = json.loads(done.stdout)["sites"]
     assert [(len(site["rows"]), site["withheld"]) for site in sites] == [(0, ["door"]), (4, []), (0, ["door"])]
-    assert chain.shops[1].cli("stream", "counts", "--fleet", *chain.days).stdout.count("withheld") == 2
+    assert chain.shops[1].cli("stream", "counts", "--fleet", *chain.days, ok=False).stdout.count("withheld") == 2
 
 
 def test_each_long_stay_is_an_event(chain):

@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 from booted_system import TOOLS, System, booted, fresh_debian
 from daemon_cluster import PASSPHRASE, ROOT, has_finished, wait_for
+from exit_codes import has_succeeded
 from namespaces import MUST_RUN, why_not
 from nat_networks import NEEDS_ROUTERS, internet
 
@@ -73,7 +74,9 @@ class Fleet:
 
     def atoll(self, *words: str) -> Any:
         """Run a command at the hub."""
-        return json.loads(self.hub.run("atoll", *words, "--json"))
+        done = self.hub.attempt("atoll", *words, "--json")
+        assert has_succeeded(words, done), f"{words}: {done.stdout}{done.stderr}"
+        return json.loads(done.stdout)
 
     def apply(self, text: str) -> None:
         (self.hub.root / "root/settings.toml").write_text(text)

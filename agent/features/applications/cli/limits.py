@@ -3,6 +3,7 @@
 import argparse
 
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.features.applications.logic.answers import LimitList
 
@@ -16,7 +17,7 @@ def limits(args: argparse.Namespace) -> int:
     lacking = [application for application in applications if application.problem]
     if args.json:
         print_json(answer)
-        return int(bool(lacking))
+        return conclude_report(also_lacks=(application.application for application in lacking))
 
     rows = []
     for application in applications:
@@ -29,4 +30,4 @@ def limits(args: argparse.Namespace) -> int:
         print_table(COLUMNS, rows, nothing=nothing, optional=("coordinator", "held", "renewed"))
     for application in lacking:
         print(f"{clean(application.application)}: {clean(application.problem)}")
-    return int(bool(lacking))
+    return conclude_report(also_lacks=(application.application for application in lacking))

@@ -9,6 +9,7 @@ from typing import Any
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.features.applications.logic.answers import TargetRow, UsageReport, UsageRow
 from agent.features.applications.logic.usage.query import PARAMETERS
@@ -21,7 +22,7 @@ def show_usage(args: argparse.Namespace) -> int:
     report = UsageReport.read(client.get("/1/usage", **{name: getattr(args, name) for name in PARAMETERS}))
     if args.json:
         print_json(report)
-        return int(not report.is_complete)
+        return conclude_report(report.unanswered, also_lacks=report.problems)
     if args.csv or args.spreadsheet:
         columns = (*report.by, *COLUMNS)
         lines = ([*map(_spell_cell, _select(row, columns))] for row in report.rows)
@@ -33,7 +34,7 @@ def show_usage(args: argparse.Namespace) -> int:
         notes += _suggest_names(client, report)
     for note in notes:
         print(clean(note), file=sys.stderr if args.csv or args.spreadsheet else sys.stdout)
-    return int(not report.is_complete)
+    return conclude_report(report.unanswered, also_lacks=report.problems)
 
 
 def list_gaps(report: UsageReport) -> Iterator[str]:

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import clean, print_json, print_table, print_unanswered, size, utc
 from agent.cli.shared.text_files import create_private, unwritable
 from agent.drivers.system.age_keys import BackupKey
@@ -38,12 +39,11 @@ def list_backups(args: argparse.Namespace) -> int:
     answer = admin_client(args).get("/1/backups/fleet" if args.all else "/1/backups")
     if args.json:
         print_json(answer)
-        return 0
-    if args.all:
+    elif args.all:
         _print_fleet(FleetBackups.read(answer))
     else:
         _print_own(BackupList.read(answer))
-    return 0
+    return conclude_report((FleetBackups if args.all else BackupList).read(answer).unanswered)
 
 
 def _print_fleet(answer: FleetBackups) -> None:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.wave_tables import print_hold_hint, print_progress, print_window_hint
 from agent.features.fleet_settings.logic.answers import SettingsRollout, SettingsRollouts
@@ -26,9 +27,10 @@ def status(args: argparse.Namespace) -> int:
     rows = list_rollouts(admin_client(args), name=args.name or "", reasons="1", warnings="1")
     if args.name and not rows:
         raise _unknown(args.name)
+    unanswered = merge_unanswered(row.unanswered for row in rows)
     if args.json:
-        print_json({"documents": rows, "unanswered": merge_unanswered(row.unanswered for row in rows)})
-        return 0
+        print_json({"documents": rows, "unanswered": unanswered})
+        return conclude_report(unanswered)
     if not rows:
         print("The catalog has no settings; see docs/operate/fleet-settings.md.")
     for row in rows:
@@ -44,7 +46,7 @@ def status(args: argparse.Namespace) -> int:
         print_progress(row, ("stage", "why"), lambda site: (site.stage, clean(site.reason)))
         print_hold_hint(row, f"atoll settings resume {row.name}")
         print_window_hint(row, f"atoll settings resume {row.name} --now")
-    return 0
+    return conclude_report(unanswered)
 
 
 def pause(args: argparse.Namespace) -> int:

@@ -5,6 +5,7 @@ import math
 from collections.abc import Iterator
 
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import abridged, clean, format_site_note, print_json, print_table, utc
 from agent.features.learning.logic.answers import FromSite, LearningRow, SiteLearning
 from agent.features.learning.logic.unreported_sites import list_unreported
@@ -46,9 +47,10 @@ def status(args: argparse.Namespace) -> int:
         if _concerns(row, args.model)
     ]
     incomplete = list_unreported(sites)
+    unanswered = found.list_unanswered() + incomplete
     if args.json:
-        print_json({"datasets": rows, "silent": silent, "unanswered": found.list_unanswered() + incomplete})
-        return 0
+        print_json({"datasets": rows, "silent": silent, "unanswered": unanswered})
+        return conclude_report(unanswered)
     print_table(
         ("site", "dataset", "serves", "samples", "labels", "model-labelled", "drift"),
         [_cells(row) for row in rows],
@@ -66,7 +68,7 @@ def status(args: argparse.Namespace) -> int:
     notes += [(site, note) for site, comparison in compared for note in _comparison_notes(comparison)]
     for site, note in (*notes, *found.describe_failures().items()):
         print(format_site_note(site, note))
-    return 0
+    return conclude_report(unanswered)
 
 
 def _why_no_rows(sites: list[SiteLearning], model: str | None) -> str:

@@ -10,6 +10,7 @@ from datetime import date, timedelta
 from typing import Any
 
 from agent.cli.shared.caller import Caller, command_caller
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import abridged, clean, print_json, print_table
 from agent.drivers.system.clock import wall_s
 from agent.features.privacy.logic.answers import ColumnStatistics, HistogramBar, Statistics, TableStatistics
@@ -31,7 +32,7 @@ BAR_CHARS = 30
 
 
 def describe(args: argparse.Namespace) -> int:
-    """Print the statistics; 1 if no site has contributed."""
+    """Print the statistics; 1 if a site is left out, or none has contributed."""
     classes = dict(args.classes or ())
     types = {column: ",".join(names) for column, names in args.types or ()}
     ranges = {column: [*map(_end_of_range, ends)] for column, ends in args.ranges or ()}
@@ -54,7 +55,7 @@ def describe(args: argparse.Namespace) -> int:
         _print(found, is_detailed=bool(args.columns))
     for note in notes(found, named):
         print(f"atoll: {note}", file=sys.stderr)
-    return 0 if found.sites else 1
+    return conclude_report(also_lacks=(omission.site for omission in found.left_out)) if found.sites else 1
 
 
 def _end_of_range(text: str) -> float | str:

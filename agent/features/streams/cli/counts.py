@@ -10,6 +10,7 @@ from typing import Final
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import format_site_note, print_json, print_table
 from agent.features.streams.logic.answers import CountingSites, FleetCounts
 from agent.features.streams.logic.total_periods import FIGURES
@@ -24,13 +25,14 @@ PAGES_MAX: Final = 2000
 
 
 def show_counts(args: argparse.Namespace) -> int:
-    """Print the totals. Return 1 if a site has not answered, so that no script takes a part for the whole."""
+    """Print the totals. Return 1 if a site has not answered, or withholds a source."""
     found = _ask(args)
     sites = list(found.answers.values())
     silent = found.describe_failures()
+    withholding = [site.site for site in sites if site.withheld]
     if args.json:
         print_json(FleetCounts(sites=sites, silent=silent, unanswered=found.list_unanswered()))
-        return int(bool(silent))
+        return conclude_report(found.list_unanswered(), also_lacks=withholding)
     rows = [*count_rows(sites, silent)]
     if args.csv or args.spreadsheet:
         print(
@@ -51,7 +53,7 @@ def show_counts(args: argparse.Namespace) -> int:
     notes = [(site.site, note) for site in sites for note in site.notes]
     for name, note in (*notes, *silent.items()):
         print(format_site_note(name, note), file=sys.stderr if args.csv or args.spreadsheet else sys.stdout)
-    return int(bool(silent))
+    return conclude_report(found.list_unanswered(), also_lacks=withholding)
 
 
 def _ask(args: argparse.Namespace) -> FleetAnswers[CountPage]:

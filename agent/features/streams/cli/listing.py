@@ -4,6 +4,7 @@ import argparse
 from collections.abc import Iterator, Sequence
 
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import clean, format_site_note, print_json, print_table
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.wire.answers.members import Members
@@ -29,13 +30,13 @@ def list_streams(args: argparse.Namespace) -> int:
     if args.json:
         silent = found.select(expected).describe_failures()
         print_json({"sites": sites, "silent": silent, "unanswered": found.list_unanswered()})
-        return 0
+        return conclude_report(found.list_unanswered())
     _print_tables(sites)
     notes = _list_notes(sites, is_fleet=args.fleet)
     notes += [format_site_note(name, why) for name, why in found.failures.items()]
     for note in dict.fromkeys(notes):
         print(clean(note))
-    return 0
+    return conclude_report(found.list_unanswered())
 
 
 def _list_notes(sites: Sequence[SiteStreams], *, is_fleet: bool) -> list[str]:

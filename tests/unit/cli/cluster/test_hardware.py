@@ -38,8 +38,10 @@ def report(name):
 
 def test_all_sites_are_compared(capsys, monkeypatch):
     monkeypatch.setattr(hardware, "admin_client", lambda _: Client())
-    assert main(["hw", "drift", "--fleet"]) == 0
-    lines = capsys.readouterr().out.splitlines()
+    assert main(["hw", "drift", "--fleet"]) == 1
+    printed = capsys.readouterr()
+    assert printed.err == "atoll: INCOMPLETE: this report lacks all or part of lyon\n"
+    lines = printed.out.splitlines()
     assert lines[0].split() == ["site", "machine", "profile", "kernel"]
     assert ["oslo", "Box", "unprofiled", "5.15"] in [line.split() for line in lines]
     assert "bern: kernel is 5.10; 2 of 3 such machines have 5.15" in lines

@@ -304,7 +304,10 @@ def test_the_status_says_why_sites_are_unable(run, canned):
 def test_the_status_names_the_silent_sites_of_all_rollouts_at_its_top(run: Run, canned: "CannedSite") -> None:
     group = {"reason": "silent", "why": "it is offline"}
     canned.rollout_rows = [row(unanswered=[group | {"sites": sites}]) for sites in (["a", "b"], ["b", "c"])]
-    assert json.loads(run("rollout", "status", "--json").out)["unanswered"] == [group | {"sites": ["a", "b", "c"]}]
+    done = run("rollout", "status", "--json")
+    assert json.loads(done.out)["unanswered"] == [group | {"sites": ["a", "b", "c"]}]
+    assert (done.code, run("rollout", "status").code) == (1, 1)
+    assert "INCOMPLETE: this report lacks all or part of a, b, c" in done.err
     assert "a, b: each is offline" in run("rollout", "status").out
 
 

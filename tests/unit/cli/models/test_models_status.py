@@ -41,7 +41,8 @@ def test_each_site_that_tells_its_context_is_shown_with_it(monkeypatch, capsys):
     model = {"name": "m", "version": "1", "deployed": True, "sites": sites}
     answer = {"downloads": [], "silent": [], "not_asked": 0, "models": [model]}
     monkeypatch.setattr(status, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
-    monkeypatch.setattr(status, "open_scaling_reports", lambda _: Mock(read=Mock(return_value=Mock(models=[]))))
-    status.status(Mock(model="m", json=False))
+    placement = Mock(models=[], unanswered=[], partial=[])
+    monkeypatch.setattr(status, "open_scaling_reports", lambda _: Mock(read=Mock(return_value=placement)))
+    assert status.status(Mock(model="m", json=False)) == 0
     rows = [line.split()[1:5] for line in capsys.readouterr().out.splitlines() if "ready" in line]
     assert rows == [["older", "ready", "-", "-"], ["tight", "ready", "12,288", "tokens"]]
