@@ -9,7 +9,7 @@ from typing import TextIO
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client, settings
-from agent.cli.shared.csv_tables import csv_text
+from agent.cli.shared.csv_tables import export_table
 from agent.cli.shared.ledger_output import LedgerOutput
 from agent.cli.shared.output import clean, print_json, print_table, size, utc
 from agent.cli.shared.site_queries import list_members, read_status
@@ -206,12 +206,9 @@ def report(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"rows": rows, "relayed": relayed, "reviews": reviews, "datasets": ledgers} | answer)
     elif args.relays_csv:
-        print(
-            csv_text(_RELAYED_COLUMNS, map(_relayed_cells, relayed), "\r\n", is_for_spreadsheet=args.spreadsheet),
-            end="",
-        )
+        export_table(args, _RELAYED_COLUMNS, map(_relayed_cells, relayed))
     elif args.csv or args.spreadsheet:
-        print(csv_text(columns, plain, "\r\n", is_for_spreadsheet=args.spreadsheet), end="")
+        export_table(args, columns, plain)
     else:
         shown = [(*row[:5], size(row[5]), row[6], size(row[7]), row[8]) for row in plain]
         what = f"Nothing with {args.jurisdiction} in its label" if args.jurisdiction else "Nothing"

@@ -25,10 +25,10 @@ from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, size
-from agent.cli.shared.reporting import reporting_to, show_activity
+from agent.cli.shared.reporting import current_reporter, reporting_to, show_activity
 from agent.cli.shared.svg_line_chart import Chart, svg
 from agent.drivers.system.state_files import BY_UMASK, open_replacement
-from agent.foundation.errors import AtollError, Busy, NotFound, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Busy, NotFound, StoreFault, Unreachable, UsageError
 from agent.wire.answers.jobs import PARAMETERS_HEADER, ROUND_HEADER, JobDetails, RoundRow, SavedCheckpoint
 from agent.wire.catalog_documents import CAUSAL_LM, Job
 
@@ -300,7 +300,7 @@ def _tables(answer: JobDetails) -> Iterator[tuple[str, str]]:
     yield ABOUT, json.dumps(answer, indent=2, ensure_ascii=False) + "\n"
     notes = [note] if (note := note_on(means_in(answer))) else []
     columns = _distinct([*others, *["note"] * len(notes)], _ROUND)
-    yield ("metrics.csv", csv_text((*_ROUND, *columns), ((*_round(row, others), *notes) for row in rows)))
+    yield ("metrics.csv", _csv((*_ROUND, *columns), ((*_round(row, others), *notes) for row in rows)))
     yield from _training_tables(rows)
     sites = [_site(row.round, update, others) for row in rows for update in row.counted]
     sites += [  # no round starts from the last parameters; they have the number of the one that would
@@ -308,7 +308,7 @@ def _tables(answer: JobDetails) -> Iterator[tuple[str, str]]:
         for site in answer.final_sites
         if not answer.evaluate_only  # its round has the same numbers
     ]
-    yield "sites.csv", csv_text((*_SITE, *(f"{name}_before" for name in others)), sites)
+    yield "sites.csv", _csv((*_SITE, *(f"{name}_before" for name in others)), sites)
     for name, file in zip(names, _distinct(map(_file_name, names)), strict=True):
         yield f"{file}.svg", _chart(answer, name)
 
@@ -321,11 +321,20 @@ def _training_tables(rows: Sequence[RoundRow]) -> Iterator[tuple[str, str]]:
     """The figures of the training, by round and by site; a table without any has no text."""
     names = figure_names([row.training for row in rows])
     cells = ((row.round, *map(named_figures(row.training).get, names)) for row in rows)
-    yield "pace.csv", csv_text(("round", *names), cells) if names else ""
+    yield "pace.csv", _csv(("round", *names), cells) if names else ""
     sites = [(row.round, site) for row in rows if row.training for site in row.training.sites]
     names = figure_names([site for _, site in sites])
     of_sites = ((round_, site.name, *map(named_figures(site).get, names)) for round_, site in sites)
-    yield "pace_by_site.csv", csv_text(("round", "site", *names), of_sites) if names else ""
+    yield "pace_by_site.csv", _csv(("round", "site", *names), of_sites) if names else ""
+
+
+def _csv(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    """No text if a metric's name looks like a formula, which must not keep anybody from the job's model."""
+    try:
+        return csv_text(header, rows, mend=f"that table is left out, and {ABOUT} has its figures")
+    except UsageError as error:
+        current_reporter().note(f"atoll: WARNING: {clean(error)}")
+        return ""
 
 
 def _file_name(metric: str) -> str:
@@ -401,7 +410,7 @@ def _fetch(client: AdminClient, done: WrittenFiles, name: str, part: str, answer
 
 def _has_no_exporter(client: AdminClient, job: str, error: AtollError) -> bool:
     """Without ``publish``, only a site that can run the job exports it, and a login cannot go to such a site."""
-    if not client.is_login or isinstance(error, Unreachable | Busy):
+    if not client.is_login or isinstance(error, Unreachable | Busy | StoreFault):
         return False
     submitted = find_body(client, Job, "job", job)
     return submitted is not None and not submitted.publish

@@ -8,7 +8,7 @@ from typing import Any
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.csv_tables import csv_text
+from agent.cli.shared.csv_tables import export_table
 from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.features.applications.logic.answers import TargetRow, UsageReport, UsageRow
@@ -25,8 +25,8 @@ def show_usage(args: argparse.Namespace) -> int:
         return conclude_report(report.unanswered, also_lacks=report.problems)
     if args.csv or args.spreadsheet:
         columns = (*report.by, *COLUMNS)
-        lines = ([*map(_spell_cell, _select(row, columns))] for row in report.rows)
-        print(csv_text(columns, lines, "\r\n", is_for_spreadsheet=args.spreadsheet), end="")
+        lines = (_select(row, columns) for row in report.rows)
+        export_table(args, columns, lines if args.spreadsheet else ([*map(_spell_cell, line)] for line in lines))
     else:
         _print_tables(report)
     notes = [*(f"INCOMPLETE: {gap}" for gap in list_gaps(report)), *list_notes(report)]

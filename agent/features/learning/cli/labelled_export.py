@@ -1,7 +1,6 @@
 """Writes labelled samples in formats that other tools, and Atoll's own jobs, read."""
 
 import json
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -11,9 +10,12 @@ from typing import Any
 
 from agent.cli.shared.client import Json
 from agent.cli.shared.csv_tables import csv_text
+from agent.cli.shared.workbooks import workbook_bytes
 from agent.features.learning.logic.answers import ListedSample, SamplePage
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.bundles.column_kinds import column_name
+
+ROW_FORMATS = ("csv", "jsonl", "spreadsheet")
 
 
 def write_export(
@@ -26,8 +28,11 @@ def write_export(
         raise UsageError(f"these samples cannot be written as {chosen}", mend=f"choose {' or '.join(formats)}")
     if chosen in ("coco", "yolo"):
         _require_listed(dataset.classes, samples)
+    tables = _format_rows(dataset, samples, chosen)  # a refusal leaves no folder behind
 
     folder.mkdir(0o700, parents=True)
+    for name, content in tables.items():
+        _write(folder, name, content)
     exported = []
     for sample in samples:
         with suppress(NotFound):  # it has given way to a newer one
@@ -49,21 +54,16 @@ def _list_formats(task: str, samples: Sequence[ListedSample]) -> Sequence[str]:
         return ("coco", "yolo")
     if any(sample.file for sample in samples):
         return ("folders",)
-    return ("csv", "jsonl", "spreadsheet")
+    return ROW_FORMATS
 
 
 def _format_labels(dataset: SamplePage, samples: Sequence[ListedSample], chosen: str) -> dict[str, str]:
-    """Return the text of each file with labels, by its name."""
+    """Return the text of each file with the labels of pictures, by its name."""
     if chosen == "coco":
         return _coco(samples, dataset.classes)
     if chosen == "yolo":
         return _yolo(samples, dataset.classes)
-    if chosen == "folders":  # their names are the labels
-        return {}
-    rows = [_make_row(sample, dataset.label_column) for sample in samples]
-    if chosen == "jsonl":
-        return {"labelled.jsonl": "".join(json.dumps(row) + "\n" for row in rows)}
-    return {"labelled.csv": _format_csv(rows, is_for_spreadsheet=chosen == "spreadsheet")}
+    return {}  # the names of folders are the labels
 
 
 def _require_listed(listed: Sequence[str], samples: Sequence[ListedSample]) -> None:
@@ -108,17 +108,18 @@ def _make_row(sample: ListedSample, label_column: str) -> Json:
     return row
 
 
-def _format_csv(rows: Sequence[Json], *, is_for_spreadsheet: bool) -> str:
+def _format_rows(dataset: SamplePage, samples: Sequence[ListedSample], chosen: str) -> dict[str, bytes]:
+    """Return the file with the rows, by its name; nothing for pictures."""
+    if chosen not in ROW_FORMATS:
+        return {}
+    rows = [_make_row(sample, dataset.label_column) for sample in samples]
+    if chosen == "jsonl":
+        return {"labelled.jsonl": "".join(json.dumps(row) + "\n" for row in rows).encode()}
     columns = list(dict.fromkeys(chain.from_iterable(rows)))
-    lines = []
-    for row in rows:
-        cells = [_flatten_cell(row.get(column)) for column in columns]
-        lines.append(cells)
-    text = csv_text(columns, lines, "\r\n", is_for_spreadsheet=is_for_spreadsheet)
-    own_apostrophes = sum(str(cell).count("'") for cell in chain(columns, *lines))
-    if text.count("'") > own_apostrophes:
-        print("note: texts that look like formulas got an apostrophe; --format jsonl changes nothing", file=sys.stderr)
-    return text
+    lines = ([_flatten_cell(row.get(column)) for column in columns] for row in rows)
+    if chosen == "spreadsheet":
+        return {"labelled.xlsx": workbook_bytes(columns, lines, mend="use --format jsonl")}
+    return {"labelled.csv": csv_text(columns, lines, "\r\n", mend="use --format jsonl, or spreadsheet").encode()}
 
 
 def _flatten_cell(cell: Any) -> Any:

@@ -9,7 +9,7 @@ from typing import Final
 
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.csv_tables import csv_text
+from agent.cli.shared.csv_tables import export_table
 from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import format_site_note, print_json, print_table
 from agent.features.streams.logic.answers import CountingSites, FleetCounts
@@ -35,15 +35,7 @@ def show_counts(args: argparse.Namespace) -> int:
         return conclude_report(found.list_unanswered(), also_lacks=withholding)
     rows = [*count_rows(sites, silent)]
     if args.csv or args.spreadsheet:
-        print(
-            csv_text(
-                COLUMNS,
-                ([row.get(key) for key in COLUMNS] for row in rows),
-                "\r\n",
-                is_for_spreadsheet=args.spreadsheet,
-            ),
-            end="",
-        )
+        export_table(args, COLUMNS, ([row.get(key) for key in COLUMNS] for row in rows))
     else:
         print_table(
             ("site", "stream", "source", "line or zone", args.by, "in", "out", "occupancy", "mean stay", "blind"),

@@ -187,6 +187,15 @@ def test_every_metric_is_a_column_and_a_chart(atoll: "Atoll", tmp_path: Path) ->
 
 
 @pytest.mark.usefixtures("regression")
+def test_a_metric_that_looks_like_a_formula_costs_only_the_tables(atoll, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(f"{__name__}.OWN", [CLASHING | {"=rows": 1.0}] * 2)
+    found = atoll("job", "result", ID, "--out", tmp_path / "out")
+    assert "would run it as a formula; that table is left out" in found.err
+    assert "metrics.csv" not in names(tmp_path / "out")
+    assert "=rows" in (tmp_path / "out/job.json").read_text()
+
+
+@pytest.mark.usefixtures("regression")
 def test_metrics_of_any_name_have_a_column_and_a_chart_of_their_own(
     atoll: "Atoll", tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

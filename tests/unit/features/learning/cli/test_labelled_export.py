@@ -4,6 +4,7 @@ import csv
 import json
 
 import numpy as np
+import openpyxl
 import pytest
 
 from agent.drivers.datasets.data_format_detection import format_of
@@ -56,14 +57,18 @@ def test_each_class_of_pictures_gets_a_folder(tmp_path):
         write_export(tmp_path / "other", CLASSES, [sample("a", "cat")], "yolo", picture_of)
 
 
-def test_rows_keep_their_cells_and_a_changed_formula_is_reported(tmp_path, capsys):
+def test_rows_keep_their_cells_and_only_csv_refuses_a_formula(tmp_path):
     samples = [sample("a", "yes", {"age": -1.5, "note": 'a,"b"\rc'}), sample("b", "no", {"note": "=1+1"})]
-    for form in ("csv", "jsonl"):
-        write_export(tmp_path / form, CLASSES, samples, form, picture_of)
+    with pytest.raises(UsageError, match="--format jsonl"):
+        write_export(tmp_path / "csv", CLASSES, samples, "csv", picture_of)
+    write_export(tmp_path / "csv", CLASSES, samples[:1], "csv", picture_of)
     with (tmp_path / "csv/labelled.csv").open(newline="") as file:
-        assert [*csv.reader(file)] == [["age", "note", "ill"], ["-1.5", 'a,"b"\rc', "yes"], ["", "'=1+1", "no"]]
-    assert "--format jsonl" in capsys.readouterr().err
+        assert [*csv.reader(file)] == [["age", "note", "ill"], ["-1.5", 'a,"b"\rc', "yes"]]
+    for form in ("jsonl", "spreadsheet"):
+        write_export(tmp_path / form, CLASSES, samples, form, picture_of)
     assert json.loads((tmp_path / "jsonl/labelled.jsonl").read_text().splitlines()[1]) == {"note": "=1+1", "ill": "no"}
+    sheet = openpyxl.load_workbook(tmp_path / "spreadsheet/labelled.xlsx").active
+    assert [*sheet.values][1:] == [(-1.5, 'a,"b"\rc', "yes"), (None, "=1+1", "no")]
 
 
 def test_class_numbers_never_depend_on_the_samples(tmp_path):

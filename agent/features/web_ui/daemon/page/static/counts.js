@@ -1,7 +1,8 @@
 // Counts: the totals of lines and zones at all sites, by each site's own day or hour.
 
 import { HOURS, METERED, countChart, gapsText, grouped, periodOf, periodTitle, tiles, timeSpan, total } from "./count_charts.js";
-import { byName, choice, element, explanation, number, offer, saveCsv, setChildren, setText, someNames, unansweredWhy, withQuery } from "./elements.js";
+import { byName, choice, element, explanation, number, offer, setChildren, setText, someNames, unansweredWhy, withQuery } from "./elements.js";
+import { saveTable } from "./table_files.js";
 
 /** @typedef {Api.CountRow & {site: string}} Row */
 
@@ -62,9 +63,9 @@ export function mount(root, site) {
   const showSteps = () => steps.replaceChildren(choice("Totals", [["day", "By day"], ["hour", "By hour"]], by, (chosen) => ((by = chosen), ask())));
   const joined = element("input", { type: "checkbox", id: "counts-sum", onchange: ask });
   const join = element("label", { title: "For a shop with several doors" }, joined, " Add up each site's lines");
-  const download = (isForSpreadsheet) => saveCsv(`counts-${by === "day" ? `${since.value}-to-${until.value}` : day.value}.csv`, COLUMNS, csvLines(answer), isForSpreadsheet);
+  const download = (isWorkbook) => saveTable(`counts-${by === "day" ? `${since.value}-to-${until.value}` : day.value}`, COLUMNS, csvLines(answer), isWorkbook);
   const save = element("button", { type: "button", id: "counts-csv", onclick: () => download(false) }, "Download CSV");
-  const saveSheet = element("button", { type: "button", onclick: () => download(true) }, "CSV for Excel");
+  const saveSheet = element("button", { type: "button", onclick: () => download(true) }, "Excel workbook");
   const [dates, status] = [element("div", { class: "bar" }), element("p", { class: "hint", role: "status" })];
   const warnings = element("div", { class: "count-warnings", role: "alert" });
   const summary = element("section", { class: "panel stack" });

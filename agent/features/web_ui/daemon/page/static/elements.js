@@ -340,17 +340,3 @@ function compare(a, b) {
     ? a - b
     : byName(String(a), String(b));
 }
-
-/** Has the browser save a table. Only a spreadsheet understands the notation in which 0042 keeps its zeros. */
-export function saveCsv(file, titles, lines, isForSpreadsheet = false) {
-  const quote = (value) => {
-    const isIdentifier = typeof value === "string" && /^(0\d+(\.\d+)?|\+\d+|\d{12,}|\d+e\d+)$/i.test(value);
-    if (isForSpreadsheet && isIdentifier) return `"=""${value}"""`; // a spreadsheet would turn 0042 into 42
-    const text = String(value).replace(/(^|[;\t\r\n])(?=[\s"]*[=+\-@\uff1d\uff0b\uff0d\uff20])/g, "$1'"); // a spreadsheet would run it as a formula
-    return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
-  };
-  const text = [titles, ...lines].map((line) => line.map(quote).join(",")).join("\r\n");
-  const url = URL.createObjectURL(new Blob([text], { type: "text/csv" }));
-  element("a", { href: url, download: file }).click();
-  setTimeout(() => URL.revokeObjectURL(url), 10_000);
-}

@@ -1,8 +1,9 @@
 // Data flows: what left one site or all, to whom and under which label, and what was refused, from the sites' audit logs.
 
-import { asOfNow, badge, byName, bytes, choice, element, explanation, instant, number, offer, saveCsv, setText, svg, table } from "./elements.js";
+import { asOfNow, badge, byName, bytes, choice, element, explanation, instant, number, offer, setText, svg, table } from "./elements.js";
 import { together } from "./flow_logs.js";
 import { sankey } from "./sankey.js";
+import { saveTable } from "./table_files.js";
 
 /** @typedef {import("./flow_logs.js").Flow} Flow */
 /** @typedef {import("./flow_logs.js").Reason} Reason */
@@ -60,9 +61,9 @@ export function mount(root, site) {
   const count = (title) => [title, element("strong", {}, "–")];
   const tabs = [count("What left"), count("Refused"), count("No response"), count("Relayed")];
   const field = (control, title) => element("span", { class: "choose" }, element("label", { for: control.id }, title), control);
-  const download = (isForSpreadsheet) => told && (relayed.element.hidden ? saveFlows : saveRelayed)(told, whose || "all-sites", isForSpreadsheet);
+  const download = (isWorkbook) => told && (relayed.element.hidden ? saveFlows : saveRelayed)(told, whose || "all-sites", isWorkbook);
   const save = element("button", { type: "button", onclick: () => download(false) }, "Table as CSV");
-  const saveSheet = element("button", { type: "button", onclick: () => download(true) }, "CSV for Excel");
+  const saveSheet = element("button", { type: "button", onclick: () => download(true) }, "Excel workbook");
   const saveLog = element("a", { class: "button for-admins", href: "data/flows/export", download: "" }, "Whole log");
   const cut = element("p", { class: "hint" });
   const details = element("details", { class: "long", ontoggle: () => fillTable() }, element("summary", {}, "Table"), flows.element, cut);
@@ -301,21 +302,21 @@ function relays() {
  * The columns of `atoll audit report --relays-csv`.
  * @param {Together} answer
  */
-function saveRelayed(answer, name, isForSpreadsheet) {
+function saveRelayed(answer, name, isWorkbook) {
   const keys = ["kind", "label", "relay", "relay_jurisdiction", "sender", "sender_jurisdiction", "receiver", "jurisdiction", "entries", "bytes", "unmeasured"];
   const rows = answer.relayed.map((row) => ({ ...row, receiver: row.name, label: isCarried(row) ? "unknown" : row.label.join(",") || "anywhere" }));
-  saveCsv(`relayed-${name}.csv`, keys.map((key) => key.replace("_", " ")), rows.map((row) => keys.map((key) => row[key])), isForSpreadsheet);
+  saveTable(`relayed-${name}`, keys.map((key) => key.replace("_", " ")), rows.map((row) => keys.map((key) => row[key])), isWorkbook);
 }
 
 /**
  * The columns of `atoll audit report --csv`, what the data was, and who sent it.
  * @param {Together} answer
  */
-function saveFlows(answer, name, isForSpreadsheet) {
+function saveFlows(answer, name, isWorkbook) {
   const titles = ["kind", "what", "label", "receiver", "jurisdiction", "entries", "bytes", "answered", "bytes back", "allowed", "sender"];
   const lines = answer.flows.map((row) => [
     row.kind, row.what, row.label.join(",") || "anywhere", row.site, row.jurisdiction, row.entries, row.bytes,
     row.kind === "forward" ? row.answered : "–", row.bytes_back, allowed(row)[1], row.from,
   ]);
-  saveCsv(`data-flows-${name}.csv`, titles, lines, isForSpreadsheet);
+  saveTable(`data-flows-${name}`, titles, lines, isWorkbook);
 }

@@ -2,8 +2,9 @@
 
 import { request } from "./connection.js";
 import { grouped, tiles } from "./count_charts.js";
-import { asOfNow, badge, choice, element, explanation, instant, number, offer, saveCsv, setChildren, setText, someNames, table, unansweredWhy, withQuery } from "./elements.js";
+import { asOfNow, badge, choice, element, explanation, instant, number, offer, setChildren, setText, someNames, table, unansweredWhy, withQuery } from "./elements.js";
 import { lineChart } from "./plots.js";
+import { saveTable } from "./table_files.js";
 
 /** @typedef {{name: string, rows: Api.UsageRow[]}} Part */
 
@@ -76,7 +77,7 @@ export function mount(root, site) {
   });
   const refresh = element("button", { class: "quiet", onclick: load }, "Refresh");
   const save = element("button", { class: "quiet", onclick: () => download(shown, false) }, "Download CSV");
-  const saveSheet = element("button", { class: "quiet", onclick: () => download(shown, true) }, "CSV for Excel");
+  const saveSheet = element("button", { class: "quiet", onclick: () => download(shown, true) }, "Excel workbook");
   const summary = element("p", { class: "hint", role: "status" });
   const problem = element("p", { class: "problem", role: "alert" });
   const result = element("div", { class: "stack" });
@@ -258,6 +259,6 @@ function listParts({ by: [group], targets }, parts, site) {
 }
 
 /** @param {Api.UsageReport} report */
-function download({ rows, since, until, is_complete }, isForSpreadsheet) {
-  saveCsv(`usage-${since}-to-${until}${is_complete ? "" : "-INCOMPLETE"}.csv`, Object.keys(rows[0]), rows.map(Object.values), isForSpreadsheet);
+function download({ rows, since, until, is_complete }, isWorkbook) {
+  saveTable(`usage-${since}-to-${until}${is_complete ? "" : "-INCOMPLETE"}`, Object.keys(rows[0]), rows.map(Object.values), isWorkbook);
 }
