@@ -21,7 +21,6 @@ class GatewayLimits(Struct):
     """Whether requests of applications need a token."""
     server_name: str = live(default="atoll")
     """The server's name in its metadata."""
-    refuse_changed_tensors: bool = live(default=False)
     quiet_runs: int = 0
     """With up to this many simultaneous runs, all runs go to the first model worker and may use the idle cores."""
 

@@ -15,7 +15,6 @@ from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.serving.model_signature import signature_of_metadata
-from agent.logic.serving.named.model_names import names_of
 from agent.logic.serving.tensor_meaning import TensorMeaning, read_meaning
 from agent.wire.answers.catalog import NextStamp
 from agent.wire.answers.publishing import ServedMetadata
@@ -68,27 +67,12 @@ def mark_changed_tensors(
     if not expected:
         return replace(version, expected_tensors=b"")
     named = f"{version.name}:{version.version}"
-    consequence = (
-        "Tensors that name no version are refused until you have adapted their applications and run"
-        f" `atoll model confirm {named}`. Sites before 0.5 do not refuse them."
-    )
-    is_unconfirmed = former is not None and bool(former.expected_tensors)
-    if not is_unconfirmed and not _is_strict(metadata):
-        expected = b""
-        consequence = (
-            "Applications that send tensors get wrong predictions until they are adapted. Sites with"
-            f" serving.refuse_changed_tensors = true refuse them instead, until `atoll model confirm {named}`."
-        )
     note(
         f"atoll: WARNING: {named} changes the meaning of its tensors: {clean(change)}. Requests by column name are"
-        f" not affected. {consequence}"
+        " not affected. Tensors that name no version are refused until you have adapted their applications and run"
+        f" `atoll model confirm {named}`. Sites before 0.5 do not refuse them."
     )
     return replace(version, expected_tensors=expected)
-
-
-def _is_strict(metadata: str) -> bool:
-    names = names_of(signature_of_metadata(metadata))
-    return names is not None and names.is_strict
 
 
 def _read_served_meaning(client: AdminClient, name: str) -> TensorMeaning:

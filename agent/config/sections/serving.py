@@ -191,10 +191,8 @@ class ServingSection(Struct):
     server_name: Annotated[str, IS_SERVER_NAME] = setting("atoll", ANY_ADMIN, is_live=True)
     """The server name that `GET /v2` reports. Some clients written for Triton insist on `triton`."""
 
-    refuse_changed_tensors: bool = setting(False, ANY_ADMIN, is_live=True)
-    """If a new version of any model has other columns, codes or classes, refuse tensors that name no version until
-    `atoll model confirm`. Otherwise that holds only for models that were pushed with rows or are served by their
-    library."""
+    refuse_changed_tensors: bool = setting(True, ANY_ADMIN, is_live=True)
+    """Has no effect: tensors whose meaning has changed are always refused until `atoll model confirm`."""
 
     batch_rows_max: Annotated[int, Between(1, 64)] = setting(64, ANY_ADMIN)
     """Largest batch, in rows, that is formed from waiting requests for one model. Requests are batched only where that

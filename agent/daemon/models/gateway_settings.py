@@ -31,7 +31,6 @@ def gateway_settings(
         weights=tuple(map(read_share, serving.shares)),
         is_token_required=listen.is_token_required,
         server_name=serving.server_name,
-        refuse_changed_tensors=serving.refuse_changed_tensors,
         quiet_runs=quiet_runs,
     )
     descriptors = {name: sock.fileno() for name, sock in kept.items()}

@@ -4,9 +4,6 @@ This concerns only tensors in a request that names no version. The site remember
 some, so it does not matter how another version has become the default. A push also marks such a version in the
 catalog, for the sites that have seen no tensors yet. An admin's confirmation ends both.
 
-A site cannot tell such tensors from those of an application that was adapted, and release 0.4 answered both. So unless
-the model is strict or the site's settings ask for a refusal, the change is only logged.
-
 The check follows the run: only then is it certain which version answers, and that the tensors fit it.
 """
 
@@ -78,24 +75,21 @@ class TensorGuard:
         if self.has_passed(request) or response.status != OK:
             return
         path = locate_memory(self._folder, model.name)
-        is_strict = self._state.limits.refuse_changed_tensors
         try:
             signature = await self._read_signature(request.routing, request.id)
         except AtollError:
-            if model.changes_tensors or (is_strict and await asyncio.to_thread(path.exists)):
+            if model.changes_tensors or await asyncio.to_thread(path.exists):
                 raise
             return  # the next request tries again
         meaning = read_meaning(signature)
         if meaning.facts:
-            names = names_of(signature)
-            is_strict = is_strict or (names is not None and names.is_strict)
-            if names is None and not _NUMBERS.search(response.body[: response.json_bytes]):
+            if names_of(signature) is None and not _NUMBERS.search(response.body[: response.json_bytes]):
                 return  # only its classes have names, and the caller gets those
             async with self._files:
-                await self._compare(model, meaning, path, is_strict=is_strict)
+                await self._compare(model, meaning, path)
         self._passed[model.name] = model
 
-    async def _compare(self, model: KnownModel, meaning: TensorMeaning, path: Path, *, is_strict: bool) -> None:
+    async def _compare(self, model: KnownModel, meaning: TensorMeaning, path: Path) -> None:
         versions = (model, *self._state.view.versions(model.name))
         confirmed_ms = max(version.tensors_confirmed_ms for version in versions)
         stored = await asyncio.to_thread(_recall, path)
@@ -106,20 +100,13 @@ class TensorGuard:
         if before.is_damaged:
             change = "this site's record of what they meant is damaged"
         named = f"{model.name}:{model.version}"
-        if (change and is_strict) or model.changes_tensors:
+        if change or model.changes_tensors:
             raise UsageError(
                 f"the tensors of {named} do not mean what those of an earlier version did",
                 why=change or "its columns, codes or classes have changed",
                 mend=f"ask with the names of columns, or adapt the request and name version {model.version};"
                 f" when all applications are adapted, an admin runs `atoll model confirm {named}`",
             )
-        if change:
-            _log.warning(
-                "an application sends tensors to %s, in which they may mean something else than before; unless it was"
-                " adapted, its answers are wrong. serving.refuse_changed_tensors = true refuses such tensors",
-                named,
-            )
-            before = StoredTensorMeaning()
         facts: Fingerprint = {**before.facts, **meaning.fingerprint()}
         if len(facts) > FACTS_MAX:
             facts = meaning.fingerprint()

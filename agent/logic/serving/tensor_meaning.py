@@ -128,8 +128,7 @@ def _describe_outputs(names: ModelNames) -> _Facts:
         yield from _describe_classes(_number_classes(names.prediction.classes))
         for index, term in enumerate(names.prediction.values):
             place = f"element {index} of the response"
-            if len(names.prediction.values) > 1:
-                yield from _describe_column(place, term)
+            yield from _describe_column(place, term)
             yield place, _describe_scale(term)
     for labels, path in classes.items():
         yield from _describe_classes(_number_classes(labels), f" of {path!r}" if len(classes) > 1 else "")

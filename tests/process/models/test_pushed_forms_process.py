@@ -113,10 +113,9 @@ def test_the_client_refuses_a_push_that_forgets_the_name_of_the_answer(sites):
         push_rents(sites, RENTS)
 
 
-def test_a_push_without_rows_warns_of_new_codes_and_its_tensors_are_answered(sites, capfd):
+def test_a_push_without_rows_refuses_changed_tensors_too(sites):
     push_rents(sites, RENTS | {"Bonn": 600}, rows=None, reset_options=True)
-    assert "get wrong predictions until they are adapted" in capfd.readouterr().err
-    assert [*map(infer_rent, sites)] == [600, 600]
+    assert all("atoll model confirm rent:" in infer_rent(site) for site in sites)
 
 
 def test_more_embeddings_than_a_body_holds_are_answered_in_their_order(sites, tmp_path):

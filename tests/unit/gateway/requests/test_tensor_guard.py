@@ -25,13 +25,12 @@ SIGNATURES = {
 class Site:
     def __init__(self, folder):
         self.folder = folder
-        self.limits = SimpleNamespace(refuse_changed_tensors=True)
         self.known = {name: KnownModel(model_key("rent", name), "rent", name, True, ()) for name in SIGNATURES}
         self.restart()
 
     def restart(self):
         view = SimpleNamespace(versions=lambda _: self.known.values())
-        self.guard = TensorGuard(SimpleNamespace(view=view, limits=self.limits), self.folder, self.read_signature)
+        self.guard = TensorGuard(SimpleNamespace(view=view), self.folder, self.read_signature)
 
     async def read_signature(self, routing, _):
         if SIGNATURES[routing.model.version] is None:
@@ -77,13 +76,6 @@ async def test_a_confirmation_holds_at_a_site_that_gets_the_version_later(site):
     site.confirm("new", 1)
     assert await site.answers("old")
     assert await site.answers("new")
-
-
-async def test_without_the_setting_a_change_is_answered_and_logged(site, caplog):
-    site.limits.refuse_changed_tensors = False
-    for version in ("old", "new", "refitted", "silent"):
-        assert await site.answers(version)
-    assert [record.args for record in caplog.records] == [("rent:new",)]
 
 
 async def test_a_failed_request_is_not_remembered(site):

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from agent.logic.serving.named.model_names import NOTE, Prediction, Term, names_of
 from agent.logic.serving.tensor_meaning import read_meaning
 from tests.unit.logic.serving.rent_signature import rent
 
@@ -37,6 +38,15 @@ def test_categories_that_are_their_own_codes_may_grow():
     before = rent(cities=("3", "7"), codes=(3, 7))
     assert not find_change(before, rent(cities=("1", "3", "7"), codes=(1, 3, 7)))
     assert find_change(before, rent(cities=("3", "7"), codes=(0, 1)))
+
+
+def test_a_regressor_with_another_target_is_a_change():
+    def predicting(target):
+        names = replace(names_of(rent()), prediction=Prediction(0, values=(Term(target),)))
+        return replace(rent(), notes=((NOTE, names.written()),))
+
+    assert "is now 'price'" in find_change(predicting("rent"), predicting("price"))
+    assert not find_change(predicting("value"), predicting("rent"))
 
 
 def test_the_labels_of_a_plain_file_count():
