@@ -97,7 +97,7 @@ class ModelCalls:
             return batches or [self._ask_by_record(table, progress)]
 
     def _warn_of_unseen_categories(self, table: Any) -> None:
-        """The libraries answer for a misspelt category without a word."""
+        """A site refuses only a near miss, and answers for any other misspelt category without a word."""
         reader = RowReader(read_names(self._notes.get(NOTE, "")) or ModelNames())
         for label, cells in table.items():
             column = reader.find_column(str(label))

@@ -20,7 +20,6 @@ from agent.logic.bundles.notation import (
     choose_for_points,
     choose_reading,
     is_from_other_locale,
-    may_assume_points,
     select_readings,
 )
 from agent.logic.bundles.number_and_date_parsing import COMMA, POINT, YEAR_FIRST, Reading, find_readings, parse_time
@@ -43,21 +42,12 @@ class ValueReader:
     """Reads the columns of one file."""
 
     def __init__(
-        self,
-        columns: Iterable[Sequence[str]] = (),
-        separator: str = NO_FILE,
-        stated: int = 0,
-        *,
-        assumes_points: bool = False,
-        trained: int = 0,
+        self, columns: Iterable[Sequence[str]] = (), separator: str = NO_FILE, stated: int = 0, *, trained: int = 0
     ) -> None:
         """``columns`` may show the file's notation, and ``stated`` is the one that the user has named.
 
-        With ``assumes_points``, a semicolon alone raises no doubt about ``12.500``. Released programs rely on that.
         ``trained`` unites the notations of all columns of a model.
         """
-        self._assumes_points = assumes_points
-        self.has_assumed = False
         self._columns = columns
         self._separator = separator
         self._stated = stated
@@ -95,24 +85,18 @@ class ValueReader:
                 continue
             has_point = "." in plain(cell)
             if has_point not in chosen:
-                chosen[has_point] = self._choose_decimal_mark(cells, proven, trained, has_point=has_point)
+                chosen[has_point] = self._choose_decimal_mark(proven, trained, has_point=has_point)
             reading = chosen[has_point]
             if reading is None or len(set(chosen.values())) > 1:
                 raise AmbiguousCell(cells.index(cell), cell)
             values[cell] = found[reading]
         return [values[cell] for cell in cells]
 
-    def _choose_decimal_mark(
-        self, cells: Sequence[str], proven: set[Reading], trained: int, *, has_point: bool
-    ) -> Reading | None:
+    def _choose_decimal_mark(self, proven: set[Reading], trained: int, *, has_point: bool) -> Reading | None:
         if proven:
             return choose_reading(NUMBER_RIVALS, self._stated, proven)
         if has_point:
-            reading = choose_for_points(self._shown, trained, self._separator)
-            if reading is None and self._assumes_points and may_assume_points(cells, self._shown, trained):
-                self.has_assumed = True
-                return POINT
-            return reading
+            return choose_for_points(self._shown, trained, self._separator)
         return choose_for_commas(self._shown, trained, self._separator)
 
     def read_times(self, cells: Sequence[str], trained: int = 0) -> list[datetime | str | None]:

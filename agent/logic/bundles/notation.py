@@ -4,7 +4,6 @@ The user's word comes first. Then come the file's other columns and the data tha
 not contradict each other. ``docs/reference/cells.md`` has the rules for users.
 """
 
-import re
 from collections.abc import Collection, Iterable
 from enum import IntFlag
 from functools import reduce
@@ -53,8 +52,6 @@ _FLAGS: Final = {
     MONTH_FIRST: Notation.MONTH_FIRST,
 }
 _UNUSUAL: Final = {(POINT, ";"): Notation.POINT_BESIDE_SEMICOLONS, (COMMA, ","): Notation.COMMA_BESIDE_COMMAS}
-_PADDED: Final = re.compile(r"-?\d{1,3}\.\d\d0")
-_SMALL_WHOLE: Final = re.compile(r"-?[1-9]\d{0,2}")
 _DECIMALS: Final = {"": Notation.NONE, "point": Notation.POINT, "comma": Notation.COMMA}
 _DATES: Final = {"": Notation.NONE, "dmy": Notation.DAY_FIRST, "mdy": Notation.MONTH_FIRST}
 
@@ -165,18 +162,6 @@ def is_from_other_locale(shown: Collection[Reading], trained: int, separator: st
         return False
     marks = [reading for reading in NUMBER_RIVALS if reading in shown]
     return not _recall_readings(marks or NUMBER_RIVALS, trained, separator)
-
-
-def may_assume_points(cells: Collection[str], shown: Collection[Reading], trained: int) -> bool:
-    """Whether nothing in a file or in the training data speaks against a decimal point."""
-    if trained & Notation.UNKNOWN and _look_grouped(cells):
-        return False
-    return COMMA not in shown and not trained & Notation.COMMA
-
-
-def _look_grouped(cells: Collection[str]) -> bool:
-    """A program that writes twelve and a half as ``12.500`` would not write ``850`` without decimals."""
-    return any(map(_PADDED.fullmatch, cells)) and any(map(_SMALL_WHOLE.fullmatch, cells))
 
 
 def _recall_readings(rivals: Collection[Reading], trained: int, separator: str) -> list[Reading]:

@@ -153,7 +153,7 @@ class DeviceLog:
         """Of each device, in the order of their ends."""
         headings, needed = _choose_columns(form, label_column)
         table, rows = read_sheet(text, path, headings, needed, has_comments=False)
-        self._values = make_label_reader(table, form.decimal or "", assumes_points=True)
+        self._values = make_label_reader(table, form.decimal or "")
         if not form.time_format:
             self._form = form._replace(date_order=self._find_date_order(rows))
         if form.all_as:  # it is not written in the file's notation

@@ -10,13 +10,13 @@ from agent.logic.bundles.notation import parse_notation
 from agent.logic.bundles.text_table import TextTable
 
 
-def make_label_reader(table: TextTable, decimal: str, *, assumes_points: bool = False) -> ValueReader:
+def make_label_reader(table: TextTable, decimal: str) -> ValueReader:
     """Return the reader for a file's labels.
 
     Its other columns may have anything, such as the list ``1,2``. They only confirm what semicolons suggest.
     """
     evidence = table.columns if table.separator == ";" else ()
-    return ValueReader(evidence, table.separator, parse_notation(decimal), assumes_points=assumes_points)
+    return ValueReader(evidence, table.separator, parse_notation(decimal))
 
 
 def read_number_labels(
@@ -36,9 +36,6 @@ def read_number_labels(
             mend = "give --decimal point or --decimal comma"
             raise UsageError(f"{path} line {lines[error.row]}: {error}", mend=mend) from None
         return read_number_labels(dict(zip(lines, cells, strict=True)), wanted, reader, path)
-    if reader.has_assumed:
-        mend = "if they separate thousands, import it again with --decimal comma"
-        print(f"atoll: WARNING: the points in the labels of {path} are read as decimal points; {mend}", file=sys.stderr)
     numbers = {}
     for line, value in zip(lines, values, strict=False):
         if not isinstance(value, int | float) or abs(value) > sys.float_info.max:

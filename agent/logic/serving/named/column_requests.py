@@ -5,7 +5,6 @@ Rule: inputs that all have names of the model's own inputs are tensors, unless o
 
 import re
 from collections.abc import Sequence
-from dataclasses import replace
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -129,7 +128,7 @@ def read_column_request(message: Message, signature: Signature, ignored: Sequenc
         return None
     try:
         if ignored:  # a copy has to compute again what the names have cached
-            names = replace(names, unread=(*names.unread, *ignored))
+            names = names.with_person_fields(ignored)
         given = _read_columns(header, memoryview(message.body)[len(text) :], names, ignored)
     except RecursionError:  # orjson reads deeper nesting than an error message can quote
         raise UsageError("the request is nested too deep") from None

@@ -77,16 +77,17 @@ def read_csv(body: bytes, reader: RowReader, stated: int = 0) -> Columns:
     written = _name_columns(table, reader)
     texts = {name for name, column in columns.items() if column.type in (TEXT, CLASS)}
     # An ignored column may have anything, such as addresses that look like 192.168.100.200.
-    evidence = (cells for name, cells in written.items() if name not in texts and not reader.unread({name: None}))
+    expected = {name for name in written if reader.knows(name) and not reader.unread({name: None})}
+    evidence = (cells for name, cells in written.items() if name in expected and name not in texts)
     trained = unite_notations([column.notation for column in columns.values()])
-    value_reader = ValueReader(evidence, table.separator, stated, assumes_points=not reader.is_strict, trained=trained)
+    value_reader = ValueReader(evidence, table.separator, stated, trained=trained)
     values: dict[str, Sequence[Any]] = dict(written)
     for name, column in columns.items():
         if not is_unicode and name in texts:
             _check_letters(column, written[name], table.lines, "".join(columns))
         values[name] = read_written(column, written[name], value_reader)
     numbers = [values[name] for name, column in columns.items() if column.type in (NUMBER, INTEGER)]
-    _check_total(numbers, table, is_strict=reader.is_strict)
+    _check_total(numbers, table)
     return values
 
 
@@ -148,10 +149,10 @@ def _check_letters(column: Column, cells: Sequence[str], lines: Sequence[int], h
             )
 
 
-def _check_total(columns: Sequence[Sequence[Any]], table: TextTable, *, is_strict: bool) -> None:
+def _check_total(columns: Sequence[Sequence[Any]], table: TextTable) -> None:
     filled = sum(bool(cells[-1].strip()) for cells in table.columns)
     is_half_empty = 2 * filled <= len(table.columns)
-    sums_min = 1 if is_strict and is_half_empty else COLUMNS_SUMMED_MIN
+    sums_min = 1 if is_half_empty else COLUMNS_SUMMED_MIN
     ending = [values for values in columns if isinstance(values[-1], float)]
     numbers = ([value if isinstance(value, float) else nan for value in values] for values in ending)
     if ends_with_bare_total(numbers, sums_min) and any(is_beyond_chance(values[-1]) for values in ending):

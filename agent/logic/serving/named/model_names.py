@@ -2,6 +2,7 @@
 
 import math
 import re
+import unicodedata
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
@@ -14,7 +15,7 @@ import orjson
 
 from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
-from agent.logic.bundles.cell_values import ClassNumbers, composed
+from agent.logic.bundles.cell_values import OTHERS, ClassNumbers, composed
 from agent.logic.serving.model_signature import Signature, signature_of_metadata
 from agent.logic.serving.named.spelling import UNKNOWN_SPELLING, Spelling, read_spelling
 
@@ -36,6 +37,7 @@ IS_PACKED: Final = "its names are compressed, which this site can read after an 
 ANY_COLUMN: Final = "*"
 AS_TEXT: Final = "class as text"
 """The whole answer is a class, in plain text for the clients that accept it."""
+_ACCENTS: Final = re.compile("[\u0300-\u036f]")
 
 Cell: TypeAlias = float | str
 """A cell as the table stores it: a class is its number, a date its days since 1970, and a missing number NaN."""
@@ -67,6 +69,14 @@ class Column:
         """The numbers of its classes, as they are spelt and as a data set stores them."""
         spelt = {name: number for number, name in enumerate(self.classes)}
         return {composed(name).strip(): number for name, number in spelt.items()} | spelt
+
+    def find_near_miss(self, text: str) -> str | None:
+        """Return a class that differs from the text only in letter case, blanks or accents."""
+        return self._classes_by_letters.get(_reduce_to_letters(text))
+
+    @cached_property
+    def _classes_by_letters(self) -> Mapping[str, str]:
+        return {_reduce_to_letters(name): name for name in self.classes if name not in ("", OTHERS)}
 
     @cached_property
     def classes_in_csv(self) -> Mapping[str, str]:
@@ -186,6 +196,8 @@ class ModelNames:
     """The answer for a row depends on the other rows of its request, so a client must not divide a table."""
     category_candidates: tuple[str, ...] = ()
     """See ``open_categories``: the columns that may have lists, in order."""
+    person_fields: tuple[str, ...] = ()
+    """Not in a file: the columns in which the asked site expects a person's key."""
 
     @cached_property
     def fields(self) -> list[tuple[tuple[str, ...], str, tuple[str, ...]]]:
@@ -218,14 +230,6 @@ class ModelNames:
         }
 
     @property
-    def is_strict(self) -> bool:
-        """Whether a doubtful request is refused, although release 0.4 answered it for other models.
-
-        Only a push with rows, or one that the library serves, keeps its digits. No program of 0.4 makes either.
-        """
-        return self.keeps_digits
-
-    @property
     def answers_text(self) -> bool:
         """See ``AS_TEXT``."""
         return [how for _, how, _ in self.fields] == [AS_TEXT]
@@ -237,7 +241,11 @@ class ModelNames:
 
     def as_trained(self) -> "ModelNames":
         """Return the note without what the model has inherited."""
-        return replace(self, unread=(), argument="", template="")
+        return replace(self, unread=(), argument="", template="", person_fields=())
+
+    def with_person_fields(self, names: Sequence[str]) -> "ModelNames":
+        """Return the note at a site that collects these columns, although the model may not read them."""
+        return replace(self, unread=(*self.unread, *names), person_fields=tuple(names))
 
     def written(self) -> str:
         """Return the note's text."""
@@ -291,7 +299,7 @@ def _read_with_ignored(note: str, ignored: tuple[str, ...]) -> ModelNames | None
     names = read_names(note)
     if names is None:
         return None
-    return replace(names, unread=(*names.unread, *ignored))
+    return names.with_person_fields(ignored)
 
 
 @lru_cache(KNOWN_MAX)
@@ -342,6 +350,10 @@ def load_version(version: str) -> str:
     It is a version of the same model, so that the model's tokens and policies hold for it.
     """
     return f"{version}-load"[-64:].lstrip("._-")
+
+
+def _reduce_to_letters(text: str) -> str:
+    return "".join(_ACCENTS.sub("", unicodedata.normalize("NFKD", text)).casefold().split())
 
 
 def _without_defaults(value: object) -> dict[str, object]:

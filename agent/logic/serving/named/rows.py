@@ -4,10 +4,10 @@ import math
 import re
 import struct
 from array import array
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from difflib import get_close_matches
-from itertools import compress
+from itertools import compress, filterfalse
 from types import NoneType
 from typing import Any, Final, TypeAlias
 
@@ -62,11 +62,11 @@ class RowReader:
         self._types = names.column_types
         self._unused = {column.name for column, _ in names.unused}
         self._unread = {*names.unread}
-        self.is_strict = names.is_strict
+        self._person_fields = names.person_fields
         self._renamed = {names.argument: names.columns[0].name} if names.argument else {}
 
     def knows(self, name: str) -> bool:
-        """Whether a row may have this column."""
+        """Whether the model or the site expects this column."""
         name = self._own_name(name)
         return any(name in known for known in (self._columns, self._unused, self._renamed)) or self._is_unread(name)
 
@@ -111,7 +111,7 @@ class RowReader:
         """Return the cells of a row; ``given``: values of JSON, or the bytes of a form's fields.
 
         Raises:
-            UsageError: a column is unknown, missing or there twice, or a value does not fit its column.
+            UsageError: a column is missing or there twice, or a value does not fit its column.
         """
         row: Row = {}
         for written, value in given.items():
@@ -121,22 +121,35 @@ class RowReader:
                 raise UsageError(f"column {name!r} is given twice", why="letter case does not matter")
             if (column := self._columns.get(name)) is not None:
                 row[name] = _cell(column, value)
-            elif name not in self._unused and not self._is_unread(name):
-                similar = get_close_matches(name[: 2 * SHOWN_CHARS], self._columns, 1)
-                raise UsageError(
-                    f"unknown column {written!r:.80}",
-                    why=self.describe_columns(),
-                    mend=f"did you mean {similar[0]!r}?" if similar else "leave it out",
-                )
         if len(row) < len(self._columns):
-            missing = [absent for absent in self._columns.values() if absent.name not in row]
-            are_nullable = all(absent.may_be_missing for absent in missing)
-            raise UsageError(
-                f"missing column{'s' * (len(missing) > 1)} {_listed([absent.name for absent in missing])}",
-                why=self.describe_columns(),
-                mend="send null for a value that is not known" if are_nullable else "",
-            )
+            raise self._describe_missing([column for column in self._columns.values() if column.name not in row], given)
+        self._check_person_field(given)
         return row
+
+    def _describe_missing(self, missing: Sequence[Column], given: Iterable[str]) -> UsageError:
+        names = [column.name for column in missing]
+        unknown = next(filterfalse(self.knows, given), None)
+        similar = get_close_matches(column_name(unknown)[: 2 * SHOWN_CHARS], names, 1) if unknown else []
+        if similar:
+            what = f"unknown column {unknown!r:.80}"
+            return UsageError(what, why=self.describe_columns(), mend=f"did you mean {similar[0]!r}?")
+        are_nullable = all(column.may_be_missing for column in missing)
+        return UsageError(
+            f"missing column{'s' * (len(missing) > 1)} {_listed(names)}",
+            why=self.describe_columns(),
+            mend="send null for a value that is not known" if are_nullable else "",
+        )
+
+    def _check_person_field(self, given: Collection[str]) -> None:
+        """A key under a misspelt name would be ignored, and an erasure could then not find the collected row."""
+        if not self._person_fields or any(column_name(name) in self._person_fields for name in given):
+            return
+        if (unknown := next(filterfalse(self.knows, given), None)) is not None:
+            raise UsageError(
+                f"unknown column {unknown!r:.80}",
+                why=f"it may be the person's key, which this site expects in {_listed([*self._person_fields])}",
+                mend="rename it, leave it out, or add that column",
+            )
 
     def read_single(self, given: Mapping[str, Any]) -> Columns:
         """As ``read``, but return columns of one cell."""
@@ -183,9 +196,10 @@ class RowReader:
                     cells[name] = _read_column(self._columns[name], values)
                 except UsageError:
                     return None
-            elif name not in self._unused and not self._is_unread(name):
-                return None
-        return cells if len(cells) == len(self._columns) else None
+        if len(cells) < len(self._columns):
+            return None
+        self._check_person_field(given)
+        return cells
 
     def _read_each(self, given: Iterable[Mapping[str, Any]]) -> Columns:
         rows = []
@@ -335,6 +349,12 @@ def _class(column: Column, value: Any) -> int | None:
     if isinstance(value, list | dict):
         return None
     if column.is_exact and isinstance(value, str | None):
+        if value and value not in column.exact_numbers and (meant := column.find_near_miss(value)):
+            raise UsageError(
+                f"column {column.name!r}: the model does not know the category {value[:SHOWN_CHARS]!r}",
+                why="another letter case, blank or accent makes another category",
+                mend=f"did you mean {meant[:SHOWN_CHARS]!r}?",
+            )
         return column.exact_numbers.get(value or "", column.exact_numbers.get(OTHERS))
     number = column.numbers.number("" if value is None else composed(str(value)))
     has_wrong_type = column.spelling.has_number_classes if isinstance(value, str) else column.spelling.has_word_classes

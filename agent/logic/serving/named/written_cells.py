@@ -11,7 +11,6 @@ from agent.logic.bundles.column_values import TWO_MEANINGS, AmbiguousCell, Value
 from agent.logic.bundles.notation import Notation, parse_notation
 from agent.logic.bundles.number_and_date_parsing import POINT
 from agent.logic.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, Column
-from agent.logic.serving.named.spelling import UNKNOWN_SPELLING
 
 MISSING_IN_PANDAS: Final = frozenset(("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None"))
 """A pushed model was fitted on what pandas had read, where ``?`` or ``-`` is a category like any other."""
@@ -159,8 +158,7 @@ def _respell_text(column: Column, cell: str) -> str | int | None:
 
 
 def _check_formula(column: Column, text: str) -> None:
-    """Without the rows of a push it stays an unseen category, since release 0.4 answered such files."""
-    if column.spelling != UNKNOWN_SPELLING and _FORMULA_ERROR.fullmatch(text):
+    if _FORMULA_ERROR.fullmatch(text):
         raise UsageError(f"column {column.name!r}: {text!r} is a spreadsheet's error", mend="correct or empty the cell")
 
 

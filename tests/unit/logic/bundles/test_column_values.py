@@ -81,7 +81,7 @@ EXAMPLES = {
     "three decimals beside commas": (write_table(["12.500", "2", "3"], ","), [12.5, 2, 3], "data_set"),
     "three decimals beside tabs": (write_table(["12.500", "2", "3"], "\t"), [12.5, 2, 3], "data_set"),
     "both marks": (write_table(["1,5", "2.5", "3"]), [1.5, 2.5, 3], "data_set"),
-    "an open point, as in 0.4": (write_table(["12.500", "2", "3"]), [12.5, 2, 3], "data_set labels"),
+    "an open point": (write_table(["12.500", "2", "3"]), None, ALL),
     "an open comma": (write_table(["12,500", "2", "3"]), None, ALL),
     "an open point among both marks": (write_table(["12.500", "2,5", "3.5"]), None, ALL),
     "a word": (write_table(["12 kg", "2", "3"]), None, ALL),
@@ -134,10 +134,3 @@ def test_each_reader_of_dates_gives_the_same_day_or_refuses(read, days, month, d
     else:
         with pytest.raises(AtollError, match=days[0]):
             read(path, "start")
-
-
-def test_a_log_warns_of_a_decimal_point_that_it_assumes(tmp_path, capsys):
-    path = tmp_path / "table.csv"
-    path.write_text(write_table(["12.500", "2", "3"]))
-    read_log(path)
-    assert "--decimal comma" in capsys.readouterr().err

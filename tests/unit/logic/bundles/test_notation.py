@@ -72,25 +72,21 @@ def ask(signature, body, content_type=CURL):
         ([GERMAN.replace(";", ",")], "x,y\n12.500,1", None),
         ([SMALL_GERMAN], "x=12.500&y=1", 12.5),
         ([SMALL_GERMAN], "x;y\n12.500;1", None),
-        ([ENGLISH], "x;y\n12.500;1", 12.5),
-        ([WHOLE], "x;y\n12.500;1", 12.5),
+        ([ENGLISH], "x;y\n12.500;1", None),
+        ([WHOLE], "x;y\n12.500;1", None),
         ([GERMAN], "x\ty\n50,000\t1", None),
         ([SWISS], "x;y\n12.500;1", 12.5),
         ([GERMAN, WHOLE], "x;y\n12.500;1", 12500),
         ([GERMAN, SWISS], "x;y\n12.500;1", None),
         ([GERMAN, SWISS], "x;y\n12.500;0,5", 12500),
         ([GERMAN, ENGLISH], "x,y\n12.500,1", 12.5),
-        ([], "x;y\n12.500;1", 12.5),
+        ([], "x;y\n12.500;1", None),
+        ([], "x;y\n125.000;6\n850;1", None),
         ([], "x;y\n12.500;0.5", 12.5),
     ],
 )
 def test_a_request_is_read_like_the_training_data_or_refused(files, body, value, report):
     assert ask(train(*map(report, files)), body) == value
-
-
-def test_a_model_that_was_pushed_with_rows_refuses_an_open_point():
-    names = ModelNames((Column("x", "number"), Column("y", "number")), code="ab", keeps_digits=True)
-    assert ask(model(names), "x;y\n12.500;1") is None
 
 
 def test_the_clients_word_comes_before_the_training_data(report):
@@ -112,7 +108,7 @@ def test_an_older_site_may_have_had_another_notation(report):
 def test_a_private_job_learns_only_the_notation_in_the_settings(policy, report):
     assert report(GERMAN, policy) == report(WHOLE, policy)
     assert report(GERMAN, policy, "comma") == report(WHOLE, policy, "comma")
-    assert ask(train(report(SWISS, policy)), "x;y\n12.500;1") == 12.5
+    assert ask(train(report(SWISS, policy)), "x;y\n12.500;1") is None
     assert ask(train(report(GERMAN, policy)), "x;y\n12.500;1\n850;1") is None
     assert ask(train(report(GERMAN, policy, "comma")), "x;y\n12.500;1") == 12500
 
@@ -132,14 +128,14 @@ def test_a_sensors_text_is_no_fraction_where_the_pushed_rows_had_thousands():
 
 def test_a_single_sum_below_a_column_gets_no_answer():
     names = ModelNames((Column("x", "number"), Column("y", "number", may_be_missing=True)), code="ab")
-    signature = model(replace(names, keeps_digits=True))
+    signature = model(names)
     rows = "x,y\n101,1\n202,2\n303,3\n"
     assert ask(signature, rows + "606,4") == ask(signature, rows + "607,") == 101
     with pytest.raises(UsageError, match="line 5 of the CSV has the sums"):
         ask(signature, rows + "606,")
-    assert ask(model(names), rows + "606,") == 101, "a model without rows answers as in 0.4"
 
 
-def test_the_error_of_a_formula_is_an_unseen_category_for_a_model_without_rows():
+def test_the_error_of_a_formula_is_no_unseen_category():
     columns = (Column("x", "class", classes=("a", "*"), is_exact=True), Column("y", "number"))
-    assert ask(model(ModelNames(columns, code="ab")), "x,y\n#REF!,1") == 1
+    with pytest.raises(UsageError, match="spreadsheet's error"):
+        ask(model(ModelNames(columns, code="ab")), "x,y\n#REF!,1")

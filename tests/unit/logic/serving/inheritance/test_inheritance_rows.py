@@ -8,7 +8,6 @@ import pytest
 from PIL.Image import Image
 
 from agent.cli.jobs.replaced_version import ReplacedVersion
-from agent.foundation.errors import UsageError
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.inheritance.contract import read_contract
 from agent.logic.serving.inheritance.probing import PATTERNS, Probe
@@ -109,11 +108,10 @@ def test_a_risk_is_not_taken_for_a_confidence_and_predict_can_return_it():
     assert (ask(names, ROW, [[0.75, 0.25], [0.25]]), differences) == ({"class": "ok", "score": 0.25}, [])
 
 
-def test_unread_arguments_are_taken_and_others_are_still_refused():
+def test_unread_arguments_are_kept_and_others_are_not():
     names, _ = inherit(lambda amount, shop, note="": "ok")
     assert question(names, ROW | {"note": "x"}).unread == [{"shop": 17, "note": "x"}]
-    with pytest.raises(UsageError, match="unknown column 'shoe'"):
-        question(names, ROW | {"shoe": 1})
+    assert question(names, ROW | {"shoe": 1}).unread == [{"shop": 17}]
 
 
 def test_a_column_that_requests_may_lack_is_a_difference():

@@ -11,6 +11,7 @@ from agent.foundation.errors import AtollError
 from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.named.model_names import Column, ModelNames, Term
 from tests.unit.logic.serving.named.test_input_conversion import CURL, ROW, TEXTS, model, numbers
+from tests.unit.logic.serving.named.test_input_conversion import TABLE as TABLE_NAMES
 
 TABLE = 'Ward,age,bmi,day\r\n"east",61,,1970-01-03\r\n1,2,3.5,1970-01-04\r\n\r\n'
 
@@ -58,11 +59,12 @@ def test_tables_as_pandas_and_excel_write_them(text):
     assert numbers(text.encode()) == numbers(TABLE.encode())
 
 
-def test_a_stored_model_refuses_an_open_comma_and_still_reads_an_open_point():
+@pytest.mark.parametrize("cell", [b"1,234", b"1.234"])
+def test_an_open_mark_between_semicolons_is_refused(cell):
     start = b"ward;day;age;bmi\n1;1970-01-01;"
-    assert numbers(start + b"1.234;5") == numbers(start + b"1.2340;5")
+    assert numbers(start + b"1.234;5", "text/csv; decimal=point") == numbers(start + b"1.2340;5")
     with pytest.raises(AtollError, match=r"'age'.*two meanings.*decimal=comma"):
-        numbers(start + b"1,234;5")
+        numbers(start + cell + b";5")
 
 
 @pytest.mark.parametrize("title", ["Visits\r\n\r\n", "sep=,\n", "\n"])
@@ -75,7 +77,34 @@ def test_a_table_below_a_title_needs_no_content_type(title):
 def test_blanks_around_a_category_count_only_if_the_model_knows_them():
     column = Column("a", "class", classes=("x", " x", "y", "*"), is_exact=True)
     names = ModelNames((column,), terms={"x": (Term("a", by_class=(0, 1, 2, 3)),)})
-    assert [row["a"] for row in read_question(b"a\nx\n x\n y \nY", CURL, model(names)).rows] == [0, 1, 2, 3]
+    assert [row["a"] for row in read_question(b"a\nx\n x\n y \nz", CURL, model(names)).rows] == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("body", ["a\noslo", "a\nZurich", "a\nNew  York", '{"a": "Oslo "}', "a=OSLO"])
+def test_a_near_miss_of_a_category_is_refused(body):
+    column = Column("a", "class", classes=("Oslo", "Zürich", "New York", "*"), is_exact=True)
+    names = ModelNames((column,), terms={"x": (Term("a", by_class=(0, 1, 2, 3)),)})
+    with pytest.raises(AtollError, match=r"does not know the category.*did you mean '[OZN]"):
+        read_question(body.encode(), CURL, model(names))
+
+
+def test_an_extra_column_is_ignored_and_says_nothing_about_the_notation():
+    start = b"ward;day;age;bmi;Remarks\n1;1970-01-01;"
+    row = {"ward": 1, "day": "1970-01-01", "age": 61, "bmi": 5}
+    wanted = numbers(json.dumps(row).encode())
+    assert numbers(start + b"61;5;call back") == numbers(json.dumps(row | {"Remarks": [1]}).encode()) == wanted
+    with pytest.raises(AtollError, match="two meanings"):
+        numbers(start + b"1.234;5;2.5")
+
+
+@pytest.mark.parametrize(
+    "template", ["ward,day,age,bmi,{}\n1,1970-01-01,61,5,{}", "ward=1&day=1970-01-01&age=61&bmi=5&{}={}"]
+)
+def test_a_misspelt_key_of_a_person_is_not_ignored(template):
+    signature = model(TABLE_NAMES)
+    assert read_question(template.format("Patient", 7).encode(), CURL, signature, ["patient"]).unread
+    with pytest.raises(AtollError, match=r"unknown column 'patent'.*person's key"):
+        read_question(template.format("patent", 7).encode(), CURL, signature, ["patient"])
 
 
 def test_empty_rows_between_others_and_sums_by_chance_get_answers():
@@ -94,7 +123,7 @@ def test_long_whole_numbers_keep_their_digits():
 def test_exact_classes_are_missing_where_pandas_reads_them_so():
     column = Column("a", "class", classes=("NA", "", "*"), is_exact=True)
     names = ModelNames((column,), terms={"x": (Term("a", by_class=(0, 1, 2)),)})
-    assert [row["a"] for row in read_question(b"a\nNA\nNULL\n?\nna", CURL, model(names)).rows] == [0, 1, 2, 2]
+    assert [row["a"] for row in read_question(b"a\nNA\nNULL\n?\nnone", CURL, model(names)).rows] == [0, 1, 2, 2]
 
 
 def test_a_vectorizer_takes_a_column_of_texts_up_to_its_limits():
