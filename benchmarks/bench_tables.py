@@ -56,7 +56,7 @@ def main() -> int:
             file = folder / "model.json"
             model.save_model(file)
             if pushed_rows is None:
-                site.cli("model", "push", str(file), "--name", "risk")
+                site.cli("model", "push", str(file), "--name", "risk", "--missing=nan")
             else:
                 Client(site.config).push(model, "risk", rows=pushed_rows)
             tables[f"Records{title_end}"] = measure_records(site, file, model, unseen)

@@ -64,7 +64,7 @@ def push(model, **options):
             return Served(None, decision)
         loaded = load(table_library(path), path.read_bytes(), options.get("trust") or ())
         sample = read_sample(options["rows"], None) if "rows" in options else None
-    stated = {name: value for name, value in options.items() if value and name in TableOptions.__slots__}
+    stated = {name: value for name, value in options.items() if value is not None and name in TableOptions.__slots__}
     served = Served(loaded, decide(loaded, sample, TableOptions(**stated)))
     served.reason = decision.reason
     served.trusted = options.get("trust")

@@ -17,6 +17,7 @@ from agent.features.tables.cli.table_push import read_missing
 from agent.features.tables.workers.decision import LIBRARY, ONNX, Decision, decide
 from agent.features.tables.workers.library_check import ask_directly, name_format
 from agent.features.tables.workers.model_parts import derives_from, summarize_error, walk_parts
+from agent.features.tables.workers.open_questions import check_call_is_known
 from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.sample_files import read_sample
 from agent.features.tables.workers.samples import Sample, take_sample
@@ -32,6 +33,7 @@ def save_fitted(
     stated = replace(_read_options(options), is_as_of_0_5=is_as_of_0_5)
     sample = _take_rows(options)
     if sample is not None and sample.answers is None:
+        check_call_is_known(model, sample, stated)  # our own call proves nothing about the user's
         with warnings.catch_warnings(action="ignore"):
             sample = ask_directly(model, sample, stated)
     decision = decide(model, sample, stated)

@@ -38,7 +38,8 @@ class Story:
             settings = (HERE / "plant.toml").read_text().replace("localhost:1883", broker)
             self.clients[name] = Client(self.fleet.add(name, settings, jurisdiction=country).config, quiet=True)
         self.model.save_model(file := self.fleet.folder / "supplier.json")
-        self.linz.atoll("model", "push", file, "--name", "condition", "--classes", "ok,failing", "--everywhere")
+        described = ("--classes", "ok,failing", "--missing=nan")
+        self.linz.atoll("model", "push", file, "--name", "condition", *described, "--everywhere")
         self.linz.atoll("apply", HERE / "fleet.toml")
         self.until_all("watches", lambda name: self.stream(name).get("state") == "running" and self.learning(name))
 

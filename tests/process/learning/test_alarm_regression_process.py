@@ -35,7 +35,7 @@ def push_supplier_model(site):
     readings.air += 12 * is_warm
     model = xgboost.XGBClassifier(n_estimators=5, max_depth=2, n_jobs=1).fit(readings, is_warm)
     model.save_model(file := site.folder / "supplier.json")
-    site.cli("model", "push", str(file), "--name", "m", "--classes", "ok,failing")
+    site.cli("model", "push", str(file), "--name", "m", "--classes", "ok,failing", "--missing=nan")
 
 
 def test_a_retrained_version_keeps_the_alarm_of_the_first_and_is_accepted_by_itself(tmp_path):

@@ -85,7 +85,8 @@ def sites():
 def test_a_pushed_file_answers_as_its_library_at_a_second_site(sites, ending):
     berlin, paris = sites
     model, rows = save(path := berlin.folder / f"model.{ending}"), patients(50, 1)
-    pushed = berlin.cli("model", "push", str(path), "--name", ending, "--classes", "well,ill", "--sites", "paris")
+    stated = ["--classes", "well,ill", *(["--missing=nan"] if ending in ("ubj", "json") else [])]
+    pushed = berlin.cli("model", "push", str(path), "--name", ending, *stated, "--sites", "paris")
     assert "as the original does" in pushed.stdout
     found = [answer["probabilities"]["ill"] for answer in ask_with_csv(paris, ending, rows)[0]]
     np.testing.assert_allclose(found, model.predict_proba(rows)[:, 1], atol=1e-5)

@@ -90,12 +90,13 @@ KINDS = {
     "fill-mask": (mask_model, "token_str"),
     "pictures with labels": (lambda folder: clip(folder / "clip"), "nature"),
 }
+OPTIONS = {"table": ["--missing=nan"], "fill-mask": ["--task", "fill-mask"]}
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_printed_request_is_answered(user, tmp_path, kind):
     make, expected = KINDS[kind]
-    serving = user.serve(make(tmp_path), *(["--task", kind] if kind == "fill-mask" else []))
+    serving = user.serve(make(tmp_path), *OPTIONS.get(kind, ()))
     assert serving.told["request_problem"] == ""
     assert expected in serving.ask()
     assert serving.stop() == 0
@@ -140,7 +141,7 @@ def test_a_model_of_hugging_face_starts_again_without_the_hub(user, monkeypatch)
 def test_changed_options_change_the_answer(user, tmp_path):
     file = table_model(tmp_path)
     for classes, is_reused in (("no,yes", False), ("low,high", False), ("no,yes", True)):
-        serving = user.serve(file, "--name", "classes", "--classes", classes)
+        serving = user.serve(file, "--name", "classes", "--classes", classes, "--missing=nan")
         assert serving.told["is_reused"] == is_reused
         assert [*json.loads(serving.ask())["probabilities"]] == classes.split(",")
         serving.stop()

@@ -96,7 +96,7 @@ def test_an_installed_library_needs_no_approval_and_takes_every_kind_of_request(
     skops.io.dump(model, path := berlin.folder / "odd.skops")
     pushed = push_file(berlin, path, "odd", "--sites", "paris")
     assert (pushed["runtime"], pushed["ready"], pushed["has_code"]) == ("library", True, False)
-    assert "float32" in str(pushed["unchecked"])
+    assert pushed["unchecked"] == ["whether its answers are yours"]
     children = psutil.Process(paris.process.pid).children()
     (worker,) = (child for child in children if find_worker(LIBRARY) in child.cmdline())
     assert not any("libtorch" in part.path for part in worker.memory_maps()), "it would double the time and memory"

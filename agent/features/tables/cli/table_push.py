@@ -100,10 +100,7 @@ def describe_library(facts: Mapping[str, Any]) -> list[str]:
 
 def describe_unchecked(unchecked: Sequence[str]) -> str:
     """Return the warning for what a push could not check."""
-    advice = "If so, push it again with --types or --missing"
-    if ANSWERS_UNCHECKED in unchecked:
-        advice = "Give --rows and --answers, or rows= in Python, to check that"
-    return f"atoll: not checked: {'; '.join(unchecked)}. {advice}"
+    return f"atoll: not checked: {'; '.join(unchecked)}. Give --rows and --answers, or rows= in Python, to check that"
 
 
 @contextmanager

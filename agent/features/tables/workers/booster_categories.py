@@ -13,8 +13,6 @@ from agent.features.tables.workers.columns import TableColumn, class_name
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
 
-DOUBT: Final = "WARNING: only"
-"""Begins the remark that another column may have a list of numbers."""
 _INTEGERS: Final = dict(enumerate(("int8", "uint8", "int16", "uint16", "int32", "uint32", "int64", "uint64"), 9))
 """The types of categories in XGBoost's files."""
 _STATE: Final = (
@@ -96,7 +94,7 @@ def read_feature_ranges(booster: Any) -> list[str]:
     return text.partition("\nfeature_infos=")[2].partition("\n")[0].split()
 
 
-def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn], remarks: list[str]) -> dict[int, Any]:
+def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn]) -> dict[int, Any]:
     """As ``find_xgboost_categories``. The file has lists of categories, but not their columns.
 
     It marks the columns that are split by category. Those may be plain integers, while ordered categories are split as
@@ -115,16 +113,9 @@ def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn], r
     if len(places) != len(lists) or any(max(codes.get(at) or [0]) >= len(found[at]) for at in places):
         raise _unknown_columns(lists)
 
-    rivals = _find_rivals(booster, found)
-    other_places, is_as_good = _find_other_places(booster, places, rivals, certain)
-    for at, other in zip(places, other_places or places, strict=True):
-        if at in certain or at not in columns or (at == other and _are_codes(found[at])):
-            continue
-        remark = f"{columns[at].name!r} takes {_show(found[at])}; if another column has them"
-        if at != other and is_as_good:  # another table gives the same file, and for that one the push is right
-            remarks.append(f"{DOUBT} {remark}, the predictions will be wrong; {_STATE}")
-        elif at != other or len(found[at]) - 1 in rivals.values():
-            remarks.append(f"only {remark}, {_STATE}")
+    is_open = not certain.issuperset(found.keys() & columns.keys())
+    if is_open and _fit_other_places(booster, places, _find_rivals(booster, found), certain):
+        raise _unknown_columns(lists)
     return found
 
 
@@ -133,8 +124,7 @@ def list_category_candidates(booster: Any, names: Mapping[int, str], listed: Col
     if len(listed) != len(booster.pandas_categorical or ()) or not listed or not names.keys() >= {*listed}:
         return ()
     rivals = _find_rivals(booster, listed)
-    other_places, _ = _find_other_places(booster, sorted(listed), rivals)
-    if not other_places:
+    if not _fit_other_places(booster, sorted(listed), rivals):
         return ()
     return tuple(column_name(names[at]) for at in sorted({*rivals, *listed} & names.keys()))
 
@@ -148,33 +138,28 @@ def _find_rivals(booster: Any, listed: Collection[int]) -> dict[int, int | None]
     return {at: last for at, last in rivals.items() if at not in listed}
 
 
-def _find_other_places(
+def _fit_other_places(
     booster: Any, places: Sequence[int], rivals: Mapping[int, int | None], certain: Collection[int] = ()
-) -> tuple[tuple[int, ...], bool]:
-    """Return the other places for the lists that leave the fewest categories unused, and whether they fit as well.
+) -> bool:
+    """Whether the lists also fit places with which requests would get other answers.
 
-    Only places count with which requests would get wrong answers; there may be none. The lists keep their order. A
-    rival cannot have had words, since as a column of numbers it would refuse them.
+    The lists keep their order. A rival cannot have had words, since as a column of numbers it would refuse them.
     """
     lists = booster.pandas_categorical
     codes = _read_codes(read_feature_ranges(booster))
     last_codes = {at: last or 0 for at, last in rivals.items()} | {at: max(codes.get(at) or [0]) for at in places}
-    # The unused categories and the places, by the number of placed lists and by whether that changes an answer.
-    best: dict[tuple[int, bool], tuple[int, tuple[int, ...]]] = {(0, False): (0, ())}
+    # The number of placed lists, and whether that changes an answer.
+    reached = {(0, False)}
     for at, last in sorted(last_codes.items()):
-        before = best
-        best = {} if at in certain else dict(before)
-        for (count, differs), (unused, taken) in before.items():
+        before = reached
+        reached = set() if at in certain else set(before)
+        for count, differs in before:
             if count == len(lists) or last >= len(lists[count]):
                 continue
             if at in rivals and not all(map(_is_number, lists[count])):
                 continue
-            key = count + 1, differs or (at != places[count] and not _are_codes(lists[count]))
-            extended = unused + len(lists[count]) - 1 - last, (*taken, at)
-            best[key] = min(best.get(key, extended), extended)
-    own = sum(len(categories) - 1 - last_codes[at] for at, categories in zip(places, lists, strict=True))
-    unused, taken = best.get((len(lists), True), (0, ()))
-    return taken, unused <= own
+            reached.add((count + 1, differs or (at != places[count] and not _are_codes(lists[count]))))
+    return (len(lists), True) in reached
 
 
 def _read_codes(ranges: Sequence[str]) -> dict[int, set[int]]:

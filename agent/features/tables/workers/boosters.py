@@ -9,11 +9,7 @@ import numpy as np
 import pandas as pd
 from scipy.special import logit
 
-from agent.features.tables.workers.booster_categories import (
-    find_lightgbm_categories,
-    find_xgboost_categories,
-    list_category_candidates,
-)
+from agent.features.tables.workers.booster_categories import find_lightgbm_categories, find_xgboost_categories
 from agent.features.tables.workers.columns import TableColumn, named_categories
 from agent.features.tables.workers.ensemble import Node, Split, Tree, before_rounding, both_classes, sum_of_trees
 from agent.features.tables.workers.graph import Graph, Scores, Table
@@ -109,12 +105,7 @@ def of_lightgbm(graph: Graph, table: Table, booster: Any) -> Scores:
     if "\nis_linear=1" in text:
         raise UsageError("LightGBM's linear_tree is not supported")
     codes = [model["feature_infos"].get(name, {}).get("values") for name in model["feature_names"]]
-    columns = _raw_columns(table)
-    categories = find_lightgbm_categories(booster, columns, graph.remarks)
-    if any(at in columns and not columns[at].stated for at in categories):
-        names = {at: column.name for at, column in columns.items()}
-        graph.category_candidates = list_category_candidates(booster, names, categories)
-    table = _coded(graph, table, categories, takes_unseen=True)
+    table = _coded(graph, table, find_lightgbm_categories(booster, _raw_columns(table)), takes_unseen=True)
     table = _round_for_lightgbm(graph, table, codes, is_zero_missing="[zero_as_missing: 1]" in text)
 
     objective, *options = model.get("objective", "custom").split()

@@ -50,7 +50,7 @@ def name_gap(cell: Any) -> str:
     return next((name for name, gap in GAPS.items() if gap is cell), "nan")
 
 
-def trace_columns(model: Any, uses: Sequence[ColumnUse], remarks: list[str]) -> None:
+def trace_columns(model: Any, uses: Sequence[ColumnUse]) -> None:
     """Fill in ``uses``, which are the columns that this model or part of a model gets."""
     first, second, *_ = *steps_of(model), None, None
     if is_kind(first, "SimpleImputer"):
@@ -62,12 +62,12 @@ def trace_columns(model: Any, uses: Sequence[ColumnUse], remarks: list[str]) -> 
         for name, transformer, _ in first.transformers_:
             places = first._transformer_to_input_indices[name]  # noqa: SLF001 - the public forms are six
             if transformer != "drop" and len(places):
-                trace_columns(transformer, [uses[at] for at in places], remarks)
+                trace_columns(transformer, [uses[at] for at in places])
     elif library_of(first) in ("xgboost", "lightgbm"):
-        _trace_booster(first, uses, remarks)
+        _trace_booster(first, uses)
     elif inner_models := _list_inner_models(first):
         for inner in inner_models:
-            trace_columns(inner, uses, remarks)
+            trace_columns(inner, uses)
     else:
         _trace_other_step(first, uses)
 
@@ -103,7 +103,7 @@ def _trace_imputer(imputer: Any, following: Any, uses: Sequence[ColumnUse]) -> N
             use.gap = "none"  # the imputer has let these pass
 
 
-def _trace_booster(step: Any, uses: Sequence[ColumnUse], remarks: list[str]) -> None:
+def _trace_booster(step: Any, uses: Sequence[ColumnUse]) -> None:
     columns = {at: use.column for at, use in enumerate(uses)}
     is_xgboost = library_of(step) == "xgboost"
     dtype = CATEGORY
@@ -112,7 +112,7 @@ def _trace_booster(step: Any, uses: Sequence[ColumnUse], remarks: list[str]) -> 
         found = find_xgboost_categories(booster, columns)
     else:
         booster = step if is_kind(step, "Booster") else step.booster_
-        found = find_lightgbm_categories(booster, columns, remarks)
+        found = find_lightgbm_categories(booster, columns)
         if not booster.pandas_categorical:
             dtype = CODES
     for at, use in enumerate(uses):

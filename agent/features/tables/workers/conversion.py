@@ -109,8 +109,6 @@ def convert(
             names = layout.add_types(names)
         elif scores.is_classifier and not is_as_of_0_5:
             names = replace(names, has_text_labels=are_text_labels(own_labels, classes))
-        if not is_as_of_0_5:
-            names = replace(names, category_candidates=graph.category_candidates)
         content = _file(graph, scores, names, classes, width)
         random = np.random.default_rng(seed)
         agreement, records = compare(original, content, names, random, checks_units=not is_as_of_0_5)

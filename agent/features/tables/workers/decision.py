@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from agent.features.tables.workers.agreement import TOLERANCES, describe_difference
-from agent.features.tables.workers.booster_categories import DOUBT, read_feature_ranges
+from agent.features.tables.workers.booster_categories import read_feature_ranges
 from agent.features.tables.workers.layout import CATEGORY, CODES, SPARSE, UNREAD, Layout
 from agent.features.tables.workers.library_check import CheckedModel, check_library
 from agent.features.tables.workers.model_parts import (
@@ -22,13 +22,14 @@ from agent.features.tables.workers.model_parts import (
     walk_parts,
 )
 from agent.features.tables.workers.naming import TOO_WIDE
-from agent.features.tables.workers.open_questions import list_unchecked
+from agent.features.tables.workers.open_questions import check_answers_decide, check_call_is_known
 from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.predictor import Answers
 from agent.features.tables.workers.samples import Sample
 from agent.features.tables.workers.served_table import ServedTable
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import listed_columns
+from agent.logic.bundles.fitted_files import ANSWERS_UNCHECKED
 from agent.logic.serving.named.model_names import DATE, NUMBER, fits, packed
 from agent.logic.serving.named.rows import RowReader
 
@@ -65,9 +66,14 @@ def decide(model: Any, sample: Sample | None, options: TableOptions) -> Decision
     """
     with warnings.catch_warnings(action="ignore"):  # the libraries warn of the odd cells that we try
         checked = None
-        if sample is not None or options.types or options.missing is not None:
+        if sample is not None or options.types or options.missing_number is not None:
             checked = check_library(model, sample, options)
-        unchecked = list_unchecked(model, sample, options, checked)
+        unchecked = []
+        if sample is None or sample.answers is None or checked is None:
+            check_call_is_known(model, sample, options)
+            unchecked.append(ANSWERS_UNCHECKED)
+        else:
+            check_answers_decide(model, sample, options, checked)
         agreement = []
         if sample is not None:
             whose = "its library does here" if sample.answers is None else "you do"
@@ -82,9 +88,7 @@ def decide(model: Any, sample: Sample | None, options: TableOptions) -> Decision
         except Exception as error:  # noqa: BLE001 - whatever stops a converter, the library still answers
             reason = summarize_error(error)
         else:
-            # The conversion takes the check's columns of categories as stated, even if a CSV file has left them open.
-            doubts = [remark for remark in checked.remarks if remark.startswith(DOUBT)] if checked else []
-            report = [*converted.report, *doubts, *agreement, "ONNX Runtime serves it"]
+            report = [*converted.report, *agreement, "ONNX Runtime serves it"]
             return Decision(ONNX, converted.content, report, unchecked)
 
         checked = checked or check_library(model, sample, options)

@@ -73,8 +73,6 @@ class Graph:
         self._constants: list[onnx.TensorProto] = []
         self.remarks: list[str] = []
         """Choices that the user should know of."""
-        self.category_candidates: tuple[str, ...] = ()
-        """See ``ModelNames``."""
         self.rounding_steps: list[str] = []
         """The transformers that ONNX Runtime computes in float32."""
         self.texts: dict[str, tuple[Term, ...]] = {}

@@ -45,7 +45,7 @@ TRIED_COLUMNS_MAX: Final = 100
 _FLOATS: Final = ("float16", "float32", "float64")
 
 
-def find_inputs(model: Any, sample: Sample | None, options: TableOptions, remarks: list[str]) -> tuple[InputForm, Any]:
+def find_inputs(model: Any, sample: Sample | None, options: TableOptions) -> tuple[InputForm, Any]:
     """Return the form, and the sample's DataFrame with the model's columns; None without a sample."""
     columns, labels, sample = _match_columns(model, sample, options)
     types = _read_types(options.types, columns)
@@ -53,7 +53,7 @@ def find_inputs(model: Any, sample: Sample | None, options: TableOptions, remark
         for column, label in zip(columns, labels, strict=True):
             _note_categories(column, sample.frame[label])
     uses = [ColumnUse(column) for column in columns]
-    trace_columns(model, uses, remarks)
+    trace_columns(model, uses)
 
     described = []
     typed = {}

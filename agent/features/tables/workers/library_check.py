@@ -7,8 +7,6 @@ from functools import partial
 from types import FunctionType
 from typing import Any, Final
 
-import numpy as np
-
 from agent.features.tables.workers.agreement import (
     TOLERANCES,
     check_class_order,
@@ -37,13 +35,11 @@ from agent.features.tables.workers.model_parts import (
 from agent.features.tables.workers.naming import GIVE_ROWS
 from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.predictor import Answers, Predictor, count_used_rounds
-from agent.features.tables.workers.samples import Sample, add_answers
+from agent.features.tables.workers.samples import Sample, add_answers, find_usual_marks
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.named.model_names import NUMBER
 
-USUAL_MARKS: Final = (0, -1, -9, -99, -999, -9999, -99999, 999, 9999)
-"""Numbers that often stand for a missing value."""
 ROWS_ASKED_ALONE: Final = 3
 """Enough to notice a step that computes with all rows of a request."""
 ROWS_RETYPED: Final = 100
@@ -80,7 +76,7 @@ def ask_directly(model: Any, sample: Sample, options: TableOptions) -> Sample:
         )
     predictor = Predictor(model, options.missing)
     with _explain("the model does not predict your rows", "give rows that its predict takes without their index"):
-        form, frame = find_inputs(model, sample, options, [])
+        form, frame = find_inputs(model, sample, options)
         if sample.texts is not None:  # CSV does not keep this type, without which a booster takes no categories
             frame = frame.astype({column.label: CATEGORY for column in form.columns if column.dtype == CATEGORY})
         predictor.find_targets(fill_container(frame, form.container))
@@ -92,14 +88,13 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
     if options.missing is not None and name_format(model) != "xgboost":
         raise UsageError("--missing does nothing for it", why="it is for XGBoost's own files", mend="leave it out")
     predictor = Predictor(model, options.missing)
-    remarks: list[str] = []
     what = "the model does not predict your rows as a site would pass them on"
     mend = "give rows that its predict takes, in a file that keeps their types, or with --types"
     if sample is None:
         what = "the model does not predict a made-up row"
         mend = GIVE_ROWS
     with _explain(what, mend):
-        form, frame = find_inputs(model, sample, options, remarks)
+        form, frame = find_inputs(model, sample, options)
         records = list_records(form, frame)
         predictor.find_targets(decode_records(form, records))
         answers = predictor.answer(decode_records(form, records))
@@ -112,10 +107,10 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
         difference = compare_with_user(answers, sample.answers, predictor, options.classes)
         if difference:
             raise UsageError("its predictions are not yours", why=difference, mend=_find_cause(model, sample, options))
-    remarks += _describe_classes(model, predictor, options.classes)
+    remarks = _describe_classes(model, predictor, options.classes)
     if any(map(_is_own_step, walk_parts(model))):
         form = _mark_integers(form, predictor, records[:ROWS_RETYPED])
-    layout = Layout(name_format(model), try_odd_cells(form, predictor, records), answer_form, options.missing)
+    layout = Layout(name_format(model), try_odd_cells(form, predictor, records), answer_form, options.missing_number)
     checked = CheckedModel(layout, predictor, records, remarks)
     if not _depends_on_other_rows(checked, answers):
         return checked
@@ -198,8 +193,7 @@ def try_other_options(model: Any, sample: Sample, options: TableOptions) -> dict
     """Try what files do not record. Return each option that gives the user's answers, with its whole answers."""
     trials = {f"--types {name}": replace(options, types=[*options.types, name]) for name in ("float32", SPARSE)}
     if name_format(model) == "xgboost":
-        numbers = sample.frame.select_dtypes("number").to_numpy(float, na_value=np.nan)
-        trials |= {f"--missing={mark}": replace(options, missing=mark) for mark in USUAL_MARKS if mark in numbers}
+        trials |= {f"--missing={mark}": replace(options, missing=mark) for mark in find_usual_marks(sample)}
     return _try_options(model, sample, trials)
 
 
@@ -218,7 +212,7 @@ def _try_options(model: Any, sample: Sample, trials: Mapping[str, TableOptions])
     for option, changed in trials.items():
         with suppress(Exception):  # the model may not take such rows at all
             predictor = Predictor(model, changed.missing)
-            form, frame = find_inputs(model, sample, changed, [])
+            form, frame = find_inputs(model, sample, changed)
             rows = decode_records(form, list_records(form, frame))
             predictor.find_targets(rows)
             answers = predictor.answer(rows)

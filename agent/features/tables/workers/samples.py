@@ -19,6 +19,8 @@ from agent.foundation.errors import UsageError
 ROWS_MAX: Final = 5000
 CELLS_MAX: Final = 500_000
 """More would make a push slow, and hardly show more."""
+USUAL_MARKS: Final = (0, -1, -9, -99, -999, -9999, -99999, 999, 9999)
+"""Numbers that often stand for a missing value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +88,12 @@ def add_answers(sample: Sample, predictor: Predictor, rows: Any) -> Sample:
     pairs = zip(predictor.classes, answers.places.T, strict=True)
     labels = [np.array(classes, object)[places] for classes, places in pairs]
     return replace(sample, answers=np.column_stack([*labels, answers.numbers.astype(object)]))
+
+
+def find_usual_marks(sample: Sample) -> list[int]:
+    """Return those of ``USUAL_MARKS`` that the rows have."""
+    numbers = sample.frame.select_dtypes("number").to_numpy(float, na_value=np.nan)
+    return [mark for mark in USUAL_MARKS if mark in numbers]
 
 
 def name_dtype(dtype: Any) -> str:

@@ -1,8 +1,8 @@
 """Handles a model whose file leaves open which columns have its lists of categories.
 
-LightGBM saves the lists, but not their columns. Two different tables can give the same file, so a push without rows
-takes the usual assignment, and names the other columns that could have a list. A client that has
-the types of the columns can then choose. A site cannot: any row may be one of the usual assignment, with new values.
+LightGBM saves the lists, but not their columns, and two different tables can give the same file. A push refuses that,
+but a version from release 0.6 or before has the usual assignment, and names the other columns that could have a list.
+A client that has the types of the columns can then choose.
 """
 
 from agent.logic.bundles.cell_values import OTHERS

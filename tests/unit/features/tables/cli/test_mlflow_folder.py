@@ -68,7 +68,9 @@ def serve(args):
         model = load(table_library(unwrapped.file), unwrapped.file.read_bytes())
         own = unwrapped.get(TablePushOptions)
         sample = read_sample(own.rows, None) if own.rows else None
-        return Served(model, decide(model, sample, TableOptions(columns=own.columns or (), types=own.types or ())))
+        missing = np.nan if table_library(unwrapped.file) == "xgboost" else None  # no folder records it
+        options = TableOptions(columns=own.columns or (), types=own.types or (), missing=missing)
+        return Served(model, decide(model, sample, options))
 
 
 CASES = {

@@ -22,6 +22,8 @@ from agent.features.tables.cli.table_files import read_provenance
 from agent.features.tables.cli.table_push import prepare_table
 from agent.foundation.errors import UsageError
 
+USUAL_CALL = ("--types=float64", "--missing=nan")
+
 
 def parse(path, *options):
     return read_push_options(parser.parse(["model", "push", str(path), "--name", "risk", *map(str, options)]))
@@ -58,7 +60,7 @@ def test_the_version_of_catboost_is_read_from_its_stamp_and_not_from_a_column(st
 
 def test_without_its_version_a_file_is_converted_with_a_warning_unless_a_field_would_be_ignored(tmp_path, capsys):
     path = tmp_path / "model.json"
-    args = parse(path, "--wheels", tmp_path)
+    args = parse(path, "--wheels", tmp_path, *USUAL_CALL)
     saved = json.loads(fit_booster().save_raw("json")) | {"version": [99, 0, 0]}
     path.write_text(json.dumps(saved))
     with prepare_table(args, "xgboost") as table:
@@ -113,5 +115,5 @@ def test_the_check_gets_wheels_for_this_python_if_the_sites_have_another(tmp_pat
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     path = tmp_path / "model.json"
     path.write_text(json.dumps(json.loads(fit_booster().save_raw("json")) | {"version": [99, 0, 0]}))
-    with prepare_table(parse(path), "xgboost", target=replace(this_machine(), tags=frozenset([of_sites]))):
+    with prepare_table(parse(path, *USUAL_CALL), "xgboost", target=replace(this_machine(), tags=frozenset([of_sites]))):
         assert "trying the installed packages instead" not in capsys.readouterr().err

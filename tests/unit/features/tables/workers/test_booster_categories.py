@@ -1,6 +1,7 @@
 """LightGBM's file has lists of categories without their columns, and its models are pushed without rows."""
 
 from collections import Counter
+from dataclasses import replace
 
 import lightgbm
 import numpy as np
@@ -13,7 +14,7 @@ from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.sample_files import read_sample
 from agent.foundation.errors import UsageError
 from agent.logic.serving.named.model_names import names_of
-from tests.served_tables import Served, push
+from tests.served_tables import push
 from tests.unit.features.tables.workers.example_rows import LGB
 
 pytestmark = pytest.mark.filterwarnings("ignore")
@@ -32,37 +33,33 @@ def ask_values(served, rows):
     return [answer["value"] for answer in served.ask(rows)]
 
 
-def ask_as_client(served, rows):
-    return ask_values(served, follow_category_types(rows, names_of(served.signature)))
-
-
 @pytest.mark.parametrize("options", [{}, {"runtime": "library"}])
-def test_two_tables_give_the_same_file_and_each_gets_its_own_answers(options):
+def test_a_file_that_two_tables_give_is_refused_until_the_user_names_hers(options):
     model = fit(ORDERED, categorical_feature=["channel"])
     assert model.booster_.model_to_string() == fit(PLAIN).booster_.model_to_string()
-    served = push(model, **options)
-    for rows in ORDERED, PLAIN:
-        assert ask_as_client(served, rows) == pytest.approx(model.predict(rows), rel=1e-5)
+    with pytest.raises(UsageError, match=r"which columns have its categories.*--categories"):
+        push(model, **options)
+    for rows, column in (ORDERED, "stars"), (PLAIN, "channel"):
+        for settling in {"rows": rows}, {"categories": {column: STARS}}:
+            assert ask_values(push(model, **options, **settling), rows) == pytest.approx(model.predict(rows), rel=1e-5)
 
 
-def test_a_row_with_two_new_values_is_answered_although_it_fits_the_other_table():
-    model = fit(PLAIN)
-    new = pd.DataFrame({"stars": [5, 5, 4, 9, np.nan, 5], "channel": pd.Categorical([0, 1, 0, 0, 0, None])})
-    assert ask_values(push(model), new) == pytest.approx(model.predict(new), rel=1e-5)
-
-
-def test_new_values_are_answered_if_the_other_column_fits_the_list_worse():
-    stores = np.arange(300) % 20
-    model = fit(pd.DataFrame({"store": pd.Categorical(stores + 1), "children": SECOND}))
-    new = pd.DataFrame({"store": pd.Categorical([21, 3]), "children": [3, 1]})
-    assert ask_values(push(model), new) == pytest.approx(model.predict(new), rel=1e-5)
-
-
-def test_rows_in_csv_leave_the_warning(tmp_path):
+def test_rows_in_csv_do_not_show_the_columns(tmp_path):
     ORDERED.to_csv(tmp_path / "rows.csv", index=False)
     model = fit(ORDERED, categorical_feature=["channel"])
-    decision = decide(model, read_sample(tmp_path / "rows.csv", None), TableOptions())
-    assert "WARNING: only 'channel' takes" in "\n".join(decision.report)
+    with pytest.raises(UsageError, match="which columns have its categories"):
+        decide(model, read_sample(tmp_path / "rows.csv", None), TableOptions())
+
+
+@pytest.mark.parametrize("runtime", ["onnx", "library"])
+def test_the_client_corrects_a_stored_version_whose_push_chose_the_other_column(runtime):
+    model = fit(PLAIN)
+    served = push(model, categories={"channel": STARS}, runtime=runtime)
+    names = names_of(served.signature)
+    if runtime == "onnx":  # as release 0.6 wrote it
+        names = replace(names, category_candidates=("stars", "channel"))
+    for rows in ORDERED, PLAIN:
+        assert ask_values(served, follow_category_types(rows, names)) == pytest.approx(model.predict(rows), rel=1e-5)
 
 
 def draw_model(random):
@@ -92,20 +89,14 @@ def judge(served, model, rows):
         return "refused"
 
 
-def test_drawn_models_are_never_silently_wrong_and_nothing_is_refused_that_was_right():
+def test_drawn_models_are_right_or_refused():
     outcomes = Counter()
     for seed in range(200):
         model, rows = draw_model(np.random.default_rng(seed))
         try:
-            former = Served(model, decide(model, None, TableOptions(is_as_of_0_5=True)))
+            served = push(model)
         except UsageError:
             continue
-        served = push(model)
-        before, now = judge(former, model, rows), judge(served, model, rows)
-        outcomes[before, now] += 1
-        assert before != "right" or now == "right", seed
-        assert now != "wrong" or "if another column has them" in repr(served.decision.report), seed
-        if before != "refused":
-            assert ask_as_client(served, rows) == pytest.approx(model.predict(rows), rel=1e-5, abs=1e-5), seed
-    assert outcomes["right", "right"] > 20
-    assert outcomes["wrong", "wrong"] > 2  # after the remark, and not through the client
+        outcomes[judge(served, model, rows)] += 1
+    assert not outcomes["wrong"]
+    assert outcomes["right"] > 20

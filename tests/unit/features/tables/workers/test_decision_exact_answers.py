@@ -20,6 +20,7 @@ from agent.features.tables.workers.decision import decide
 from agent.features.tables.workers.graph import session_of
 from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.saved_models import load
+from agent.foundation.errors import UsageError
 from agent.logic.serving.named.input_conversion import Message
 from agent.logic.serving.named.model_names import names_of
 from agent.logic.serving.tensor_meaning import read_meaning
@@ -107,11 +108,12 @@ def test_trees_that_predict_amounts_are_still_converted_to_float32(base, scale):
 
 
 @pytest.mark.parametrize("stars", [[1, 2, 3, 4, 5], [*"12345"], [1, 2, 3, 4, 5, 6]])
-def test_lightgbm_warns_if_its_categories_fit_another_column_better(stars):
+def test_lightgbm_is_refused_if_its_categories_fit_another_column(stars):
     codes = np.arange(len(GRADE)) % 5
     rows = pd.DataFrame({"stars": pd.Categorical.from_codes(codes, stars, ordered=True), "channel": GRADE})
     model = lightgbm.LGBMRegressor(**LGB).fit(rows, codes + GRADE, categorical_feature=["channel"])
-    assert "WARNING: only 'channel' takes" in repr(push(model).decision)
+    with pytest.raises(UsageError, match="which columns have its categories"):
+        push(model)
     for options in {"rows": rows}, {"categories": {"stars": stars}}:
         values = [answer["value"] for answer in push(model, **options).ask(rows)]
         assert values == pytest.approx(model.predict(rows), rel=1e-5)

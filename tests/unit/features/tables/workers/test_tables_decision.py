@@ -87,7 +87,7 @@ def test_the_library_serves_what_is_not_converted_even_without_rows(model, rows,
 def test_products_of_columns_before_trees_are_served_rightly():
     """Whether their conversion is exact, and so what serves them, depends on the versions of the libraries."""
     model = make_pipeline(pre.PolynomialFeatures(), ensemble.RandomForestRegressor(2, random_state=0))
-    values = [answer["value"] for answer in push(model.fit(NUMBERS, AMOUNT)).ask(NUMBERS)]
+    values = [answer["value"] for answer in push(model.fit(NUMBERS, AMOUNT), types="float64").ask(NUMBERS)]
     assert values == pytest.approx(model.predict(NUMBERS), rel=1e-6)
 
 
@@ -102,15 +102,35 @@ def test_rows_tell_which_column_of_lightgbm_has_the_categories():
         visits=ROWS.visits.clip(0, 2), size=pd.Categorical.from_codes(GRADE, [10, 20, 30], ordered=True)
     )
     booster = lightgbm.LGBMRegressor(**LGB).fit(rows, AMOUNT, categorical_feature=["visits"]).booster_
-    assert "WARNING: only 'visits' takes 10,20,30" in "\n".join(push(booster).decision.report)
     check_answers(push(booster, rows=rows).ask(rows), ask_library(booster, rows))
 
 
-def test_plain_categories_of_lightgbm_beside_a_column_like_their_codes_need_no_rows():
-    rows = NUMBERS.assign(visits=ROWS.visits.clip(0, 2), size=pd.Categorical.from_codes(GRADE, [10, 20, 30]))
-    booster = lightgbm.LGBMRegressor(**LGB).fit(rows, AMOUNT).booster_
-    values = [answer["value"] for answer in push(booster).ask(rows)]
-    assert values == pytest.approx(booster.predict(rows), rel=1e-5)
+@pytest.mark.parametrize(
+    "model",
+    [
+        encode(ensemble.RandomForestClassifier(3)),
+        encode(lightgbm.LGBMClassifier(**LGB)),
+        encode(xgboost.XGBClassifier(n_estimators=3, n_jobs=1)),
+        ensemble.HistGradientBoostingClassifier(max_iter=3, categorical_features=["city"]),
+    ],
+)
+def test_trees_need_no_rows_if_no_step_computes_before_them(model):
+    answers = push(model.fit(ROWS, GRADE)).ask(ROWS)
+    assert [int(answer["class"]) for answer in answers] == model.predict(ROWS).tolist()
+
+
+@pytest.mark.parametrize("mark", [-999, 0])
+def test_a_booster_of_xgboost_is_refused_until_its_missing_value_is_known(mark):
+    rows = NUMBERS.assign(age=NUMBERS.age.mask(GRADE == 0, mark))
+    matrix = xgboost.DMatrix(rows, AMOUNT, missing=mark)
+    booster = xgboost.train({"nthread": 1}, matrix, 9)
+    for options in {}, {"rows": rows}:
+        with pytest.raises(UsageError, match=r"number for missing values.*--missing=nan"):
+            push(booster, **options)
+    assert [answer["value"] for answer in push(booster, missing=mark).ask(rows)] == pytest.approx(
+        booster.predict(matrix)
+    )
+    assert push(booster, missing="nan").decision.runtime == "onnx"
 
 
 @pytest.mark.parametrize(
@@ -122,7 +142,9 @@ def test_a_refusal_names_the_type_that_a_csv_file_has_lost(steps, rows, option, 
     files = {"rows": tmp_path / "rows.csv", "answers": tmp_path / "answers.csv"}
     NUMBERS.to_csv(files["rows"], index=False, sep=";", decimal=",")
     pd.Series(model.predict(rows)).round(4).to_csv(files["answers"], index=False)
-    assert option in str(push(model).decision.unchecked)
+    for lacking in {}, {"rows": files["rows"]}:
+        with pytest.raises(UsageError, match=rf"nothing shows.*--types float64 \(or {option}\)"):
+            push(model, **lacking)
     with pytest.raises(UsageError, match=f"not yours.*--types {option}"):
         push(model, **files)
     check_answers(push(model, **files, types=option).ask(NUMBERS), ask_library(model, rows))
@@ -182,12 +204,14 @@ def test_classes_that_fit_dense_and_sparse_rows_do_not_count_as_a_check(tmp_path
     files = {"rows": tmp_path / "rows.csv", "answers": tmp_path / "answers.csv"}
     NUMBERS.to_csv(files["rows"], index=False)
     pd.Series(model.predict(rows)).to_csv(files["answers"], index=False)
-    with pytest.raises(UsageError, match="do not show whether your rows are a sparse matrix"):
+    with pytest.raises(UsageError, match="nothing shows whether your rows are a sparse matrix"):
         push(model, **files)
     without_zeros = NUMBERS[NUMBERS.visits > 0]
     without_zeros.to_csv(files["rows"], index=False)
     pd.DataFrame(model.predict_proba(csr_matrix(without_zeros))).to_csv(files["answers"], index=False)
-    assert "sparse" in str(push(model, **files).decision.unchecked)
+    with pytest.raises(UsageError, match="nothing shows whether your rows are a sparse matrix"):
+        push(model, **files)
+    check_answers(push(model, **files, types="sparse").ask(NUMBERS), ask_library(model, rows))
 
 
 def test_the_user_chooses_the_rounds_of_a_booster_that_has_stopped_early():
