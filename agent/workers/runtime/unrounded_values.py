@@ -1,7 +1,7 @@
 """Removes the last step of a converted regressor, which rounds its values to float32.
 
-A model of tables that is pushed without rows computes in float64, but declares the ``FP32`` that its clients decode.
-Its file does not tell how large the values will be, and float32 rounds a time in seconds since 1970 to two minutes.
+A version that release 0.6 or an earlier one has pushed without rows computes in float64, but declares the ``FP32`` that
+its clients decode. Its values may be large, and float32 rounds a time in seconds since 1970 to two minutes.
 So the worker runs the model without that step, and rounds only what it sends in binary or what is small.
 """
 

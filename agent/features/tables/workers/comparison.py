@@ -27,7 +27,7 @@ LANDMARK_MAX: Final = 1e30
 USUAL_SHARES: Final = (0.1, 0.9)
 """The quantiles between which values count as usual. Some made-up rows have zeros or negative numbers on purpose."""
 TIME_MIN: Final = 1e9
-"""Seconds since 1970 are above it. Smaller values, such as prices, keep the float32 that their clients expect."""
+"""Seconds since 1970 are above it. For smaller values, such as prices, the digits of float32 are enough."""
 FLOAT64_ROUNDING: Final = 1e-12
 """What another order of the same operations may change, relative to a value's size."""
 ODD_WORDS: Final = ("Größe", "CAFÉ", "cafe\u0301", "İ", "ΟΔΟΣ", "東京", "😀", "x", "it's", "a_1", "m²", "the")
@@ -105,9 +105,10 @@ def _check_digits(ours: Any, theirs: Any, *, keeps_digits: bool, checks_units: b
     if not keeps_digits and ours.dtype == np.float32:  # older sites answer with these digits
         ours = np.char.mod(f"%.{DIGITS}g", ours).astype(np.float32)
     spread = np.ptp(theirs, axis=0)
-    rounding = abs(theirs.astype(declared) - theirs).max(axis=0)
     size, usual_max = np.quantile(abs(theirs), USUAL_SHARES, axis=0)
     error = abs(ours - theirs).max(axis=0)
+    # An output of float64 may still have passed through float32.
+    rounding = error if declared == np.float64 else abs(theirs.astype(declared) - theirs).max(axis=0)
     # Far from zero, as times are, an error can be a tiny share of the value and still be minutes.
     is_far_from_zero = size > np.maximum(usual_max - size, TIME_MIN)
     loses_units = checks_units & is_far_from_zero & (error >= np.maximum(1, FLOAT64_ROUNDING * size))

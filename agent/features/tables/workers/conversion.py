@@ -15,7 +15,9 @@ from agent.features.tables.workers.comparison import Original, compare, outputs_
 from agent.features.tables.workers.estimators import scores_of
 from agent.features.tables.workers.graph import Feature, Graph, Scores, Table
 from agent.features.tables.workers.layout import Layout
+from agent.features.tables.workers.model_parts import library_of, steps_of
 from agent.features.tables.workers.naming import TOO_WIDE, name_columns, rename
+from agent.features.tables.workers.predictor import Predictor
 from agent.features.tables.workers.preprocessing import treats_columns_alike
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name, listed_columns
@@ -83,7 +85,8 @@ def convert(
     """
     with warnings.catch_warnings(action="ignore"):  # the libraries warn of the unseen categories that we try
         labels, found = name_columns(model, columns, categories or {})
-        graph = Graph(is_float64=layout is not None and layout.answers.dtype == "float64")
+        has_exact_values = layout is None and not is_as_of_0_5 and _gives_float64_values(model)
+        graph = Graph(is_float64=has_exact_values or (layout is not None and layout.answers.dtype == "float64"))
         table = Table(INPUT, [Feature(column, is_raw=True) for column in found])
         scores = scores_of(graph, table, model, lambda: frame_of(found, [_usual_row(found)], labels))
         for column in found:
@@ -107,6 +110,8 @@ def convert(
             names = replace(names, terms={**names.terms, **graph.texts}, rows_max=max(1, WORD_COUNTS_MAX // words))
         if layout is not None:
             names = layout.add_types(names)
+        elif has_exact_values:
+            names = replace(names, keeps_digits=True)
         elif scores.is_classifier and not is_as_of_0_5:
             names = replace(names, has_text_labels=are_text_labels(own_labels, classes))
         content = _file(graph, scores, names, classes, width)
@@ -116,6 +121,11 @@ def convert(
     taken = taken if fits(packed(names.written())) else f"only lists of {len(found)} numbers, because {TOO_WIDE}"
     report = [f"the model takes {taken}", *graph.remarks, agreement]
     return ConvertedModel(content, report, names, records, graph.rounding_steps)
+
+
+def _gives_float64_values(model: Any) -> bool:
+    """Nothing shows how large a regressor's values will be, and float32 rounds a time in seconds to two minutes."""
+    return not Predictor(model).classes and library_of(steps_of(model)[-1]) != "xgboost"
 
 
 def _usual_row(columns: Sequence[TableColumn], gap: TableColumn | None = None) -> list[Any]:

@@ -127,7 +127,7 @@ def _convert(model: Any, checked: CheckedModel | None, options: TableOptions) ->
         is_as_of_0_5=options.is_as_of_0_5,
     )
     # A tree's threshold often equals a usual value, such as 31 between 30 and 32. Then the last bit picks the branch.
-    if converted.rounding_steps and options.runtime != ONNX and (has_trees(model) or checked is not None):
+    if converted.rounding_steps and options.runtime != ONNX and (has_trees(model) or converted.names.keeps_digits):
         raise UsageError(f"the conversion would round {converted.rounding_steps[0]} to float32")
     if checked is not None:
         _compare(converted, checked, is_chosen=options.runtime == ONNX)

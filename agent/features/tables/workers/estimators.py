@@ -146,6 +146,8 @@ def _of_scikit_learn(graph: Graph, table: Table, model: Any) -> Scores:
             table.features[at].mark(tree.threshold[tree.feature == at])
     outputs, examples = by_skl2onnx(graph, table, model, is_float32=bool(trees))  # these trees round their input
     if not has_classes:
+        if examples[0].dtype == np.float32 and not trees:  # the values of trees show in the comparison
+            graph.rounding_steps.append(type(model).__name__)
         return Scores(graph.add("Reshape", graph.cast(outputs[0]), [-1, examples[0].size // 2]), is_classifier=False)
     probabilities = outputs[1] if hasattr(model, "predict_proba") else ""
     if probabilities and not isinstance(model, SVC | NuSVC):  # these may choose a less probable class

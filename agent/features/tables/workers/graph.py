@@ -74,7 +74,7 @@ class Graph:
         self.remarks: list[str] = []
         """Choices that the user should know of."""
         self.rounding_steps: list[str] = []
-        """The transformers that ONNX Runtime computes in float32."""
+        """The transformers and regressors that ONNX Runtime computes in float32."""
         self.texts: dict[str, tuple[Term, ...]] = {}
         """The inputs beside ``INPUT``: one for each vectorizer."""
 

@@ -1,7 +1,5 @@
 """Values and labels are the library's own, also after a push without rows."""
 
-import json
-
 import catboost
 import lightgbm
 import numpy as np
@@ -11,7 +9,7 @@ import xgboost
 from sklearn import ensemble, linear_model, tree
 from sklearn.compose import TransformedTargetRegressor
 from sklearn.pipeline import make_pipeline
-from sklearn.preprocessing import PolynomialFeatures, StandardScaler
+from sklearn.preprocessing import MaxAbsScaler, PolynomialFeatures, StandardScaler
 from tritonclient.http import InferenceServerClient, InferInput, InferRequestedOutput
 
 from agent.client import frames
@@ -24,7 +22,7 @@ from agent.foundation.errors import UsageError
 from agent.logic.serving.named.input_conversion import Message
 from agent.logic.serving.named.model_names import names_of
 from agent.logic.serving.tensor_meaning import read_meaning
-from tests.served_tables import ask_library, check_answers, push
+from tests.served_tables import Served, ask_library, check_answers, push
 from tests.unit.features.tables.workers.example_rows import AMOUNT, CAT, GRADE, LGB, NUMBERS, ROWS, encode
 
 pytestmark = pytest.mark.filterwarnings("ignore")
@@ -33,12 +31,16 @@ NOW = 1.76e9
 YEAR_S = 365 * 86400
 
 
-@pytest.mark.parametrize("offset", [0, 5e7])
-def test_a_linear_model_without_rows_has_the_one_float32_output_of_release_0_5(offset):
-    model = linear_model.LinearRegression().fit(NUMBERS, offset + 1e4 * NUMBERS.age)
-    served = push(model)
-    assert [(output.name, output.datatype.name) for output in served.signature.outputs] == [("value", "FP32")]
-    assert served.decision.content == decide(model, None, TableOptions(is_as_of_0_5=True)).content
+def serve_as_stored(model):
+    """Releases up to 0.6 gave a regressor without rows an output of float32."""
+    return Served(model, decide(model, None, TableOptions(is_as_of_0_5=True)))
+
+
+def infer_values(served, features, *, is_binary):
+    tensor = InferInput("features", [*features.shape], "FP64").set_data_from_numpy(features)
+    request = InferenceServerClient.generate_request_body([tensor], [InferRequestedOutput("value", is_binary)])
+    body, json_bytes = served.infer(Message(*request))
+    return InferenceServerClient.parse_response_body(body, header_length=json_bytes).as_numpy("value")
 
 
 TRIPS = NUMBERS.assign(left_at=NOW + 4e4 * np.arange(len(NUMBERS)))
@@ -49,6 +51,8 @@ ARRIVALS = TRIPS.left_at + 90 * TRIPS.age
     "model",
     [
         linear_model.LinearRegression(),
+        make_pipeline(PolynomialFeatures(interaction_only=True), linear_model.LinearRegression()),
+        make_pipeline(MaxAbsScaler(), linear_model.LinearRegression()),
         make_pipeline(StandardScaler(), linear_model.Ridge()),
         make_pipeline(StandardScaler(), linear_model.GammaRegressor(alpha=0)),
         make_pipeline(StandardScaler(), PolynomialFeatures(), linear_model.LinearRegression()),
@@ -58,27 +62,24 @@ ARRIVALS = TRIPS.left_at + 90 * TRIPS.age
 )
 def test_a_predicted_time_keeps_its_seconds_without_rows(model):
     model.fit(TRIPS, ARRIVALS)
-    values = [answer["value"] for answer in push(model).ask(TRIPS)]
-    assert values == pytest.approx(model.predict(TRIPS), abs=1e-3, rel=0)
+    served = push(model)
+    wanted = pytest.approx(model.predict(TRIPS), abs=1e-3, rel=0)
+    assert [answer["value"] for answer in served.ask(TRIPS)] == wanted
+    assert infer_values(served, np.ascontiguousarray(TRIPS), is_binary=True).ravel().tolist() == wanted
 
 
 @pytest.mark.parametrize("is_binary", [True, False])
 def test_a_client_of_float32_gets_the_tensor_that_the_file_gives(is_binary):
-    served = push(linear_model.LinearRegression().fit(TRIPS, ARRIVALS))
+    served = serve_as_stored(linear_model.LinearRegression().fit(TRIPS, ARRIVALS))
     features = TRIPS.to_numpy() * np.resize([1, 1e-5 / 3, -1, 1e30], (len(TRIPS), 1))
-    tensor = InferInput("features", [*features.shape], "FP64").set_data_from_numpy(features)
-    request = InferenceServerClient.generate_request_body([tensor], [InferRequestedOutput("value", is_binary)])
-    body, json_bytes = served.infer(Message(*request))
-    header = json.loads(body[:json_bytes])["outputs"][0]
-    found = np.frombuffer(body[json_bytes:], "<f4") if is_binary else np.float32(header["data"])
+    found = infer_values(served, features, is_binary=is_binary)
     (wanted,) = session_of(served.decision.content).run(None, {"features": features})
-    assert header["datatype"] == "FP32"
-    np.testing.assert_array_equal(found, wanted.ravel())
+    np.testing.assert_array_equal(found, wanted, strict=True)
 
 
 def test_a_small_value_keeps_seven_digits_beside_a_time():
     model = linear_model.Ridge().fit(TRIPS, ARRIVALS)
-    served = push(model)
+    served = serve_as_stored(model)
     rows = TRIPS[:2].assign(left_at=[1 / 3, NOW + 0.25], age=0)
     small, time = (answer["value"] for answer in served.ask(rows))
     assert small == served.ask(rows[:1])[0]["value"] == float(f"{small:.7g}")
@@ -102,9 +103,14 @@ def test_trees_that_predict_the_times_of_a_whole_year_keep_their_seconds(model):
 
 
 @pytest.mark.parametrize(("base", "scale"), [(0, 1), (0, 1e7), (5e7, 1e6)])
-def test_trees_that_predict_amounts_are_still_converted_to_float32(base, scale):
+def test_trees_that_predict_amounts_are_converted(base, scale):
     served = push(ensemble.GradientBoostingRegressor(n_estimators=30).fit(NUMBERS, base + scale * AMOUNT))
-    assert (served.decision.runtime, served.signature.outputs[0].datatype.name) == ("onnx", "FP32")
+    assert (served.decision.runtime, served.signature.outputs[0].datatype.name) == ("onnx", "FP64")
+
+
+def test_trees_whose_float32_would_blur_their_values_are_not_converted():
+    model = ensemble.GradientBoostingRegressor(n_estimators=30).fit(NUMBERS, 5e7 + AMOUNT)
+    assert push(model).decision.runtime == "library"
 
 
 @pytest.mark.parametrize("stars", [[1, 2, 3, 4, 5], [*"12345"], [1, 2, 3, 4, 5, 6]])

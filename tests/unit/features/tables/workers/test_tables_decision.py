@@ -68,7 +68,7 @@ def test_rows_give_the_class_its_type_for_applications_streams_and_older_sites(m
         (catboost.CatBoostRegressor(**CAT, cat_features=["city", "visits"], loss_function="Poisson"), ROWS, AMOUNT),
         (lightgbm.LGBMRegressor(**LGB), NUMBERS.assign(ratio=ROWS.age / ROWS.visits), AMOUNT),
         (ensemble.HistGradientBoostingRegressor(max_iter=3), NUMBERS.assign(ratio=ROWS.age / ROWS.visits), AMOUNT),
-        (linear_model.Ridge(), NUMBERS, AMOUNT + 1.7e9),
+        (ensemble.GradientBoostingRegressor(n_estimators=3), NUMBERS, AMOUNT + 1.7e9),
         (make_pipeline(DictVectorizer(), linear_model.Ridge()), ROWS.to_dict("records"), AMOUNT),
         (make_pipeline(HashingVectorizer(n_features=8), linear_model.Ridge()), ROWS.city.rename("text"), AMOUNT),
         (
