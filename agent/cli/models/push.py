@@ -17,7 +17,6 @@ from agent.cli.models.changed_names import warn_of_changed_names
 from agent.cli.models.engine_sites import warn_if_too_large
 from agent.cli.models.formats.model_format import PreparedModel, Push
 from agent.cli.models.formats.registry import read_push_options
-from agent.cli.models.pandas_annotations import warn_if_served_plain_json, warn_of_plain_json
 from agent.cli.models.placement_text import describe_sites, report_other_sites
 from agent.cli.models.push_documents import PushPlan, check_no_place, draft_documents, read_golden
 from agent.cli.models.push_options import PushOptions
@@ -45,7 +44,7 @@ from agent.wire.answers.catalog import SubmittedDocument
 from agent.wire.answers.publishing import DeploymentPlan, ModelTestLoadResult
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.engines import ENGINES
-from agent.wire.model_kinds import CODE, ONNX, UPSTREAM
+from agent.wire.model_kinds import ONNX, UPSTREAM
 
 CHECK_TIMEOUT_S = 1800.0
 """Of silence. The agent bounds each trial, and sends interim responses during a long one."""
@@ -170,13 +169,7 @@ def push_model(options: PushOptions, caller: Caller, signing: PushSigner | None 
         options = fetch_model(client, options, stack)
         model = prepare_model(Push(client, options, stack, signing.may_run_code))
         published = client.at_one_site(lambda: _publish(options, caller, signing, model, golden))
-        metadata = published.plan.metadata
-        if model.kind is CODE and metadata:
-            warn_of_plain_json(metadata, options.file)
-        result = _follow(options, caller, model, published)
-        if model.kind is CODE and not metadata:
-            warn_if_served_plain_json(client, result.name, result.version, options.file)
-        return result
+        return _follow(options, caller, model, published)
 
 
 def _check_allowed(options: PushOptions, caller: Caller, signing: PushSigner) -> PushOptions:

@@ -6,7 +6,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from agent.cli.models.pandas_annotations import warn_if_served_plain_json
 from agent.cli.serve import deployments
 from agent.cli.serve.access import open_access, page_link
 from agent.cli.serve.example_probe import find_example
@@ -82,8 +81,6 @@ class ServedModel:
             self.version = deployments.remember_deployed(site, self.name, source)
         if waits_only_here:
             deployments.require_ready(site, self.name, self.version, timeout_s)
-        if self.is_reused and file:  # otherwise the push has warned
-            warn_if_served_plain_json(site.admin, self.name, self.version, file)
         self.access = open_access(site)
         self.url = self.access.url
         self.example = find_example(self.access, self.name, self.version, site.folder.examples)

@@ -54,6 +54,8 @@ NEEDS_FITTED: Final = "a version of Atoll that knows fitted models beside code"
 """A marker like ``NEEDS_TYPES``, for a bundle with ``fitted``."""
 NEEDS_LARGE_FILES: Final = "a version of Atoll that takes a base or start of more than 8 GiB or 8,000 tensors"
 """A marker like ``NEEDS_TYPES``, for a bundle with ``has_large_files``."""
+NEEDS_TYPED_INPUTS: Final = "a version of Atoll that gives parameters their declared types"
+"""A marker like ``NEEDS_TYPES``, for a bundle with ``has_typed_inputs``."""
 _MARKERS: Final = (
     NEEDS_TYPES,
     NEEDS_GROUPS,
@@ -63,6 +65,7 @@ _MARKERS: Final = (
     NEEDS_DETECTOR,
     NEEDS_FITTED,
     NEEDS_LARGE_FILES,
+    NEEDS_TYPED_INPUTS,
 )
 REQUIREMENTS: Final = "requirements.txt"
 FITTED_ENDINGS: Final = (".skops", ".json", ".ubj", ".txt", ".cbm", ".model", ".bin", ".xgb", ".lgb", ".cb")
@@ -141,6 +144,8 @@ class CodeBundle(Struct):
     """The approval covers their hashes, because the code may let such a file name functions to run."""
     has_large_files: bool = omitted(False)
     """Release 0.5 would try for ever to fetch or read the job's base or start (``TensorFile.is_large``)."""
+    has_typed_inputs: bool = omitted(False)
+    """A model's ``answer`` gets the types that it declares. Code from release 0.6 and before relies on getting JSON."""
 
     @property
     def has_code(self) -> bool:
@@ -158,6 +163,7 @@ class CodeBundle(Struct):
             NEEDS_DETECTOR: self.is_detector,
             NEEDS_FITTED: self.fitted,
             NEEDS_LARGE_FILES: self.has_large_files,
+            NEEDS_TYPED_INPUTS: self.has_typed_inputs,
         }
         needs, many = (*self.needs, *filter(used.get, used)), self.processes if self.processes > PROCESSES_MAX else 0
         return pack(replace(self, needs=needs, processes=min(self.processes, PROCESSES_MAX), many_processes=many))

@@ -11,7 +11,7 @@ module imports neither numpy nor Pillow.
 import inspect
 import types
 import typing
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Literal, get_args, get_origin
 
@@ -55,7 +55,6 @@ _FORMATS: Mapping[tuple[str, str], str] = {
     ("datetime", "datetime"): "date-time",
 }
 """By package and class."""
-_CONVERTERS = {"table": "pd.DataFrame", "series": "pd.Series"}
 _DATATYPES = {
     "bool": "BOOL",
     "str": "BYTES",
@@ -127,19 +126,6 @@ def value_types_of(signature: Signature) -> dict[str, str]:
 def formats_of(signature: Signature) -> dict[str, str]:
     """Return the JSON inputs that stand for a ``table``, a ``date`` or a ``date-time``."""
     return _read_texts(signature, FORMATS)
-
-
-def advise_conversion(signature: Signature, converted: Collection[str] = ()) -> str:
-    """Return how the code gets the objects of pandas that it declares; empty if all of them are ``converted``.
-
-    Atoll cannot convert them, because code of earlier releases relies on getting the JSON value.
-    """
-    lines = [
-        f"{name} = {_CONVERTERS[kind]}({name})"
-        for name, kind in formats_of(signature).items()
-        if kind in _CONVERTERS and name not in converted
-    ]
-    return f"a type of pandas as annotation gives plain JSON; convert it with {'; '.join(lines)}" if lines else ""
 
 
 def _read_texts(signature: Signature, note: str) -> dict[str, str]:

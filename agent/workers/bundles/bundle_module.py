@@ -43,6 +43,7 @@ class BundleModule:
         self.fitted = dict(fitted or {})
         """The fitted models that the bundle does not name, and that are therefore not among its files."""
         self._folder, self.main = folder, bundle.main
+        self.has_typed_inputs = bundle.has_typed_inputs
         for file in (*bundle.files, *take_named_files(bundle, self.fitted)):
             path = folder / file.path
             path.parent.mkdir(parents=True, exist_ok=True)

@@ -18,15 +18,10 @@ from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import REQUIREMENTS
 from agent.logic.bundles.fixed_packages import FIXED
 from agent.logic.serving.error_responses import DeadlineExceeded, error_of
-from agent.logic.serving.python_function_signature import (
-    FUNCTION,
-    MODELS,
-    CodeSignature,
-    advise_conversion,
-    read_signature,
-)
+from agent.logic.serving.python_function_signature import FUNCTION, MODELS, CodeSignature, read_signature
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.python_models.cancellation import Interruption, RequestCancelled, RequestOver
+from agent.workers.python_models.declared_types import find_converters
 from agent.workers.python_models.function_model import WHY_CHARS_MAX, CodeFailed, FunctionModel
 from agent.workers.python_models.model_to_model_calls import ModelCallClient, ModelCallFailed, Models
 from agent.workers.runtime.exceptions import LoadRefused, Terminated
@@ -69,6 +64,8 @@ class CodeModel(FunctionModel):
         self._answer = self._function()
         try:
             super().__init__(self._declare(name, version))
+            in_json = [name for name, kind in self._declared.kinds.inputs.items() if kind == "json"]
+            self._converters = find_converters(self._answer, in_json) if module.has_typed_inputs else {}
         except UsageError as error:
             raise LoadRefused(f"{module.main}: {error}") from None
         self._calls = calls
@@ -95,6 +92,10 @@ class CodeModel(FunctionModel):
                 mend=f"define it, such as def {FUNCTION}(image: Image, models) -> list[str]",
             )
         return answer
+
+    def _value(self, name: str, element: memoryview | str) -> Any:
+        value = super()._value(name, element)
+        return self._converters[name](value) if name in self._converters else value
 
     def answers(self, arguments: Mapping[str, Any]) -> Generator[Any]:
         """Call the function; yield what it returns, or each answer of a generator.
@@ -158,10 +159,7 @@ class CodeModel(FunctionModel):
             what = f"the code of model {self._name!r} failed{where}: {type(error).__name__}"
             if isinstance(error, ModelCallFailed) and error.status in _WITHOUT_DATA:
                 what = f"the code of model {self._name!r} failed{where}: {error}"
-            may_lack_conversion = isinstance(error, AttributeError | TypeError)
-            raise CodeFailed(
-                what, error, mend=advise_conversion(self.signature) if may_lack_conversion else ""
-            ) from None
+            raise CodeFailed(what, error) from None
 
     def _log(self, error: BaseException) -> str:
         """Print an exception of the code; return where it happened."""

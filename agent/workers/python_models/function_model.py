@@ -30,9 +30,9 @@ WHY_CHARS_MAX = 600
 class CodeFailed(RunFailed):
     """The code has raised an exception."""
 
-    def __init__(self, what: str, error: BaseException, mend: str = "") -> None:
+    def __init__(self, what: str, error: BaseException) -> None:
         """``what``: for clients, without the text of the exception, which may contain data."""
-        super().__init__(what, mend=mend)
+        super().__init__(what)
         self.detail = str(error)[:WHY_CHARS_MAX]
 
 

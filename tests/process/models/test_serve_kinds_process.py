@@ -149,26 +149,9 @@ def test_changed_options_change_the_answer(user, tmp_path):
 
 def test_a_function_for_tables_is_shown_records_which_are_not_sent(user, tmp_path):
     head = "import pandas as pd\nshapes = []\ndef answer(rows: pd.DataFrame):\n"
-    serving = user.serve(code(f"{head}    shapes.append(pd.DataFrame(rows).shape)\n    return shapes")(tmp_path))
+    serving = user.serve(code(f"{head}    shapes.append(rows.shape)\n    return shapes")(tmp_path))
     assert "[[2,2]]" in serving.ask()  # the only call
-    assert "plain JSON" not in serving.errors
     serving.stop()
-
-
-def test_a_function_that_does_not_convert_its_table_is_served_with_a_warning(user, tmp_path):
-    head = "from pandas import DataFrame\nTable = DataFrame\ndef answer(rows: Table):\n"
-    file = code(f"{head}    return DataFrame({{'count': [len(rows)]}})")(tmp_path)
-    advice = "convert it with rows = pd.DataFrame(rows)"
-    for is_reused in (False, True):
-        serving = user.serve(file, "--name", "count")
-        assert (serving.told["is_reused"], serving.errors.count(advice)) == (is_reused, 1)
-        serving.stop()
-    config = serving.told["config"]
-    assert advice in user.atoll("model", "push", file, "--name", "count", "--config", config, "--no-check").stderr
-    push = f"from agent.client import Client; Client({config!r}, quiet=True).push({str(file)!r}, 'count2')"
-    assert advice in user.run(sys.executable, "-c", push).stderr
-    for name in ("count", "count2"):
-        assert user.atoll("model", "remove", f"{name}:1", "--yes", "--config", config).returncode == 0
 
 
 def test_a_model_that_refuses_made_up_inputs_is_served_with_its_reason(user, tmp_path):

@@ -1,11 +1,13 @@
 """A Python file that defines ``answer``, or a folder with one."""
 
+from dataclasses import replace
 from typing import Final
 
 from agent.cli.bundles.wheel_locking import locked_wheels
 from agent.cli.bundles.wheel_targets import sites
 from agent.cli.models.code_bundling import bundled, is_code, open_blobs, read_fitted
 from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push
+from agent.cli.models.typed_inputs import has_typed_inputs
 from agent.foundation.errors import UsageError
 from agent.wire.model_kinds import CODE
 
@@ -17,6 +19,7 @@ def _prepare(push: Push) -> PreparedModel:
         )
     fitted = read_fitted(push.options.file)
     bundle = bundled(push.options.file, fitted)
+    bundle = replace(bundle, has_typed_inputs=has_typed_inputs(bundle))
     target = sites(push.client)
     wheels = push.stack.enter_context(locked_wheels(bundle.needs, push.options.wheels, target=target))
     return PreparedModel(CODE, push.stack.enter_context(open_blobs(bundle, wheels, fitted)))

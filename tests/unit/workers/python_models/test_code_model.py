@@ -5,14 +5,16 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
+from agent.cli.models.typed_inputs import has_typed_inputs
 from agent.foundation.errors import Busy, UsageError
-from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile, parse_bundle
 from agent.logic.serving.error_responses import DeadlineExceeded
 from agent.logic.serving.request import parse_request
 from agent.workers.bundles.bundle_module import BundleModule
@@ -24,7 +26,7 @@ from agent.workers.runtime.exceptions import LoadRefused, RunFailed
 from agent.workers.runtime.smoke_tests import check_golden
 from tests.tidy.examples import examples
 
-Load = Callable[[str], CodeModel]
+Load = Callable[..., CodeModel]
 
 
 @pytest.fixture
@@ -35,8 +37,9 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
     monkeypatch.delitem(sys.modules, "own_code", raising=False)
     interruption = Interruption()
 
-    def run(source: str) -> CodeModel:
+    def run(source: str, *, is_stored: bool = False) -> CodeModel:
         bundle = CodeBundle("serve.py", (SourceFile("serve.py", source.encode()),))
+        bundle = parse_bundle(replace(bundle, has_typed_inputs=not is_stored and has_typed_inputs(bundle)).packed())
         module = BundleModule(bundle, tmp_path)
         return CodeModel(module, "m", "1", ModelCallClient(interruption.check), interruption)
 
@@ -114,7 +117,7 @@ def answer(x: np.ndarray) -> np.ndarray:
 )
 def test_code_that_cannot_serve_is_refused(load: Load, source: str, text: str) -> None:
     with pytest.raises(LoadRefused, match=text):
-        load(source)
+        load(source, is_stored=True)
 
 
 def test_code_that_never_ends_loading_is_refused(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -178,16 +181,62 @@ def answer(text: str) -> str:
             ask(model, text=text)
 
 
+TYPES = """
+import datetime, decimal, enum
+from collections.abc import Sequence
+from typing import Annotated, Literal, TypedDict
+Size = enum.Enum("Size", {"S": "small"})
+Visit = TypedDict("Visit", {"day": datetime.date})
+"""
+
+
+def declare(annotation: str, head: str = TYPES) -> str:
+    return f"{head}\ndef answer(x: {annotation}) -> str: return repr(x)"
+
+
+@pytest.mark.parametrize(
+    ("annotation", "sent", "received", "unfit"),
+    [
+        ("datetime.date", "2024-12-31", "datetime.date(2024, 12, 31)", ["31.12.2024", 3, None]),
+        ("list[int]", [1, 2], "[1, 2]", [["1"], [1.5], [True], [None]]),
+        ("Sequence[float | None]", [1.5, None], "[1.5, None]", ["12", ["1"]]),
+        ("tuple[str, int]", ["a", 1], "('a', 1)", [["a"], [1, "a"]]),
+        ("Annotated[set, 'tags']", [1, 1], "{1}", [[[1]]]),
+        ("Literal['a', 1]", 1, "1", ["b", True]),
+        ("dict[str, Size]", {"a": "small"}, "{'a': <Size.S: 'small'>}", [{"a": "S"}]),
+        ("Visit", {"day": "2024-12-31"}, "{'day': datetime.date(2024, 12, 31)}", [{}]),
+        ("Size | None", None, "None", [1]),
+    ],
+)
+def test_a_parameter_gets_its_declared_type(load: Load, annotation: str, sent: Any, received: str, unfit: Any) -> None:
+    model = load(declare(annotation))
+    assert ask(model, x=json.dumps(sent)) == [[received]]
+    for value in unfit:
+        with pytest.raises(UsageError, match="input 'x'"):
+            ask(model, x=json.dumps(value))
+
+
+@pytest.mark.parametrize("annotation", ["decimal.Decimal", "list[bytes]", "dict[int, str]"])
+def test_a_type_that_json_cannot_give_is_refused_except_in_a_stored_version(load: Load, annotation: str) -> None:
+    with pytest.raises(LoadRefused, match=r"parameter x cannot get its type.*remove the annotation"):
+        load(declare(annotation))
+    assert ask(load(declare(annotation), is_stored=True), x="null") == [["None"]]
+
+
+def test_plain_annotations_leave_a_bundle_as_older_sites_take_it() -> None:
+    source = b"def answer(a, b: int | None, c: PIL.Image.Image, d: NDArray[np.uint8], models: Models) -> Table: ..."
+    assert not has_typed_inputs(CodeBundle("serve.py", (SourceFile("serve.py", source),)))
+    assert has_typed_inputs(CodeBundle("serve.py", (SourceFile("serve.py", b"from other import answer"),)))
+
+
 @pytest.mark.system
-def test_a_type_of_pandas_gives_plain_json_and_the_error_says_how_to_convert_it(load: Load) -> None:
-    head = "import json, pandas as pd\ndef answer(rows: pd.DataFrame, weights: pd.Series):\n"
-    inputs = {"rows": '[{"a": 1}, {"b": [2]}]', "weights": "[1, 2]"}
-    (passed_on,) = ask(load(f"{head}    return [str(rows), repr(weights)]"), **inputs)
-    assert json.loads(passed_on[0]) == ["[{'a': 1}, {'b': [2]}]", "[1, 2]"]
-    with pytest.raises(RunFailed, match=r"AttributeError.*rows = pd\.DataFrame\(rows\); weights = pd\.Series"):
-        ask(load(f"{head}    return rows.shape"), **inputs)
-    with pytest.raises(RunFailed, match=r"ZeroDivisionError$"):
-        ask(load(f"{head}    return 1 / 0"), **inputs)
+def test_pandas_types_keep_long_integers_and_a_stored_version_gets_json(load: Load) -> None:
+    head = "import pandas as pd\ndef answer(rows: pd.DataFrame, weights: pd.Series):\n"
+    inputs = {"rows": json.dumps([{"a": 2**53 + 1}, {"b": 2}]), "weights": "[1, 2]"}
+    (found,) = ask(load(f"{head}    return [len(rows.columns), rows.a[0], weights * 2]"), **inputs)
+    assert json.loads(found[0]) == [2, 2**53 + 1, [2, 4]]
+    (found,) = ask(load(f"{head}    return weights * 2", is_stored=True), **inputs)
+    assert json.loads(found[0]) == [1, 2, 1, 2]
 
 
 @pytest.mark.system
@@ -197,7 +246,7 @@ def test_the_manuals_function_for_tables_takes_a_record_and_refuses_what_is_no_t
     for table in ({"a": 3}, [{"a": 3}], {"a": [3]}):
         assert json.loads(ask(model, rows=json.dumps(table))[0][0]) == [{"a": 3, "doubled": 6}]
     for other in (5, "text", None, [1, 2], [{"a": 1}, 2], {"a": [1], "b": []}, {"b": 1}, {"a": "x"}, [{"a": [1]}]):
-        with pytest.raises(UsageError, match="send a table"):
+        with pytest.raises(UsageError, match="a table"):
             ask(model, rows=json.dumps(other))
 
 
