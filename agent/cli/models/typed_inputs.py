@@ -5,6 +5,7 @@ sites too. In doubt, as for an alias, a model gets it.
 """
 
 import ast
+import warnings
 from typing import Final
 
 from agent.logic.bundles.code_bundle import CodeBundle
@@ -30,7 +31,8 @@ _PLAIN: Final = _ARRAYS | {
 def has_typed_inputs(bundle: CodeBundle) -> bool:
     """Whether a parameter of ``answer`` may have another type than the plain ones."""
     main = next(file for file in bundle.files if file.path == bundle.main)
-    statements = ast.parse(main.content).body
+    with warnings.catch_warnings(action="ignore"):  # they are for the author's editor
+        statements = ast.parse(main.content).body
     functions = [node for node in statements if isinstance(node, ast.FunctionDef) and node.name == FUNCTION]
     parameters = [parameter for function in functions for parameter in (*function.args.args, *function.args.kwonlyargs)]
     return not functions or not all(_is_plain(found.annotation) for found in parameters if found.arg != MODELS)

@@ -15,8 +15,9 @@ from agent.cli.bundles.wheel_targets import WheelTarget, sites, this_machine
 from agent.cli.models.code_bundling import open_blobs
 from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push
 from agent.cli.models.model_files import opened
-from agent.cli.models.push_documents import has_other_bytes
+from agent.cli.models.push_documents import blobs_in, has_other_bytes
 from agent.cli.models.push_options import PushOptions
+from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import current_reporter, note
 from agent.drivers.model_files.table_file_detection import table_library
@@ -76,7 +77,20 @@ def _prepare(push: Push) -> PreparedModel:
             if not is_refused(former):
                 note(KEPT_FROM_0_5)
                 return former
+    if prepared.facts["finds_clusters"] and not (options.confirm_tensors or options.get(TablePushOptions).classes):
+        _check_clusters_are_known(push, prepared)
     return prepared
+
+
+def _check_clusters_are_known(push: Push, model: PreparedModel) -> None:
+    """Unlike other classes, a cluster's number tells nothing, so no site could notice that it has moved."""
+    published = {blobs_in(row) for row in list_versions(push.client, push.options.name)}
+    if published and tuple(file.digest() for file in model.files) not in published:
+        raise UsageError(
+            f"the classes of this version of {push.options.name} may mean other groups than before",
+            why="every fit numbers its clusters anew",
+            mend="name them with --classes, or give --confirm-tensors if the applications are ready for these numbers",
+        )
 
 
 def read_missing(given: Any) -> float | None:

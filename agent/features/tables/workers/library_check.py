@@ -23,15 +23,7 @@ from agent.features.tables.workers.input_search import (
     try_odd_cells,
 )
 from agent.features.tables.workers.layout import CATEGORY, SPARSE, InputForm, Layout, fill_container
-from agent.features.tables.workers.model_parts import (
-    LIBRARIES,
-    derives_from,
-    is_kind,
-    library_of,
-    steps_of,
-    summarize_error,
-    walk_parts,
-)
+from agent.features.tables.workers.model_parts import LIBRARIES, is_kind, library_of, summarize_error, walk_parts
 from agent.features.tables.workers.naming import GIVE_ROWS
 from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.predictor import Answers, Predictor, count_used_rounds
@@ -107,7 +99,7 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
         difference = compare_with_user(answers, sample.answers, predictor, options.classes)
         if difference:
             raise UsageError("its predictions are not yours", why=difference, mend=_find_cause(model, sample, options))
-    remarks = _describe_classes(model, predictor, options.classes)
+    remarks = _describe_classes(predictor, options.classes)
     if any(map(_is_own_step, walk_parts(model))):
         form = _mark_integers(form, predictor, records[:ROWS_RETYPED])
     layout = Layout(name_format(model), try_odd_cells(form, predictor, records), answer_form, options.missing_number)
@@ -124,17 +116,12 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
     return replace(checked, layout=replace(layout, mixes_rows=True))
 
 
-def _describe_classes(model: Any, predictor: Predictor, given: Sequence[str]) -> list[str]:
-    remarks = []
-    if given and len(predictor.classes) == 1:
-        pairs = zip(predictor.classes[0], given, strict=True)
-        renamed = ", ".join(f"{label} is called {name!r}" for label, name in pairs)
-        remarks.append(f"of its classes, {renamed:.300}")
-    if derives_from(steps_of(model)[-1], "ClusterMixin", "BaseMixture"):
-        remarks.append(
-            "WARNING: every fit numbers its clusters anew, so a class may mean another group in each version"
-        )
-    return remarks
+def _describe_classes(predictor: Predictor, given: Sequence[str]) -> list[str]:
+    if not given or len(predictor.classes) != 1:
+        return []
+    pairs = zip(predictor.classes[0], given, strict=True)
+    renamed = ", ".join(f"{label} is called {name!r}" for label, name in pairs)
+    return [f"of its classes, {renamed:.300}"]
 
 
 @contextmanager

@@ -40,6 +40,7 @@ def _decide(library: str, content: bytes, order: Mapping[str, Any]) -> dict[str,
     # The added packages may have another numpy.
     from agent.features.tables.workers.decision import LIBRARY, decide  # noqa: PLC0415
     from agent.features.tables.workers.layout import Layout  # noqa: PLC0415
+    from agent.features.tables.workers.predictor import Predictor  # noqa: PLC0415
     from agent.features.tables.workers.sample_files import read_sample  # noqa: PLC0415
 
     sample = None
@@ -62,6 +63,7 @@ def _decide(library: str, content: bytes, order: Mapping[str, Any]) -> dict[str,
         "reason": decision.reason,
         "report": decision.report,
         "unchecked": decision.unchecked,
+        "finds_clusters": Predictor(model).finds_clusters,
     }
 
 

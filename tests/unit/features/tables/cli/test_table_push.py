@@ -2,22 +2,27 @@
 
 import json
 import zipfile
+from contextlib import ExitStack
 from dataclasses import replace
 from importlib.metadata import version
 
 import numpy as np
 import pytest
+import skops.io
 import xgboost
 from packaging.tags import Tag
+from sklearn.cluster import KMeans
 
 from agent.cli import parser
 from agent.cli.bundles.wheel_locking import locked_wheels
 from agent.cli.bundles.wheel_targets import this_machine
 from agent.cli.models.formats import onnx
+from agent.cli.models.formats.model_format import Push
 from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.model_files import opened
 from agent.cli.models.push_preparation import check_no_foreign_options
 from agent.drivers.model_files.table_file_detection import table_library
+from agent.features.tables.cli import table_push
 from agent.features.tables.cli.table_files import read_provenance
 from agent.features.tables.cli.table_push import prepare_table
 from agent.foundation.errors import UsageError
@@ -90,6 +95,30 @@ def test_a_damaged_file_is_refused(content, reason, tmp_path):
     args = parse(path)
     with pytest.raises(UsageError, match=reason), prepare_table(args, table_library(path)):
         pass
+
+
+def test_a_refitted_clustering_needs_the_users_word(tmp_path, monkeypatch):
+    published = []
+    monkeypatch.setattr(table_push, "sites", lambda _: this_machine())
+    monkeypatch.setattr(table_push, "list_versions", lambda *_: published)
+    monkeypatch.setattr(table_push, "blobs_in", lambda blobs: blobs)
+    (wheels := tmp_path / "wheels").mkdir()
+    for name in "numpy", "pandas", "scipy", "scikit-learn", "skops":
+        write_wheel(wheels, name, version(name))
+
+    def push(*options):
+        with ExitStack() as stack:
+            given = parse(tmp_path / "model.skops", "--wheels", wheels, *options)
+            files = table_push.FORMAT.prepare(Push(None, given, stack, may_run_code=True)).files
+            published.append(tuple(file.digest() for file in files))
+
+    skops.io.dump(KMeans(2).fit(np.eye(3)), tmp_path / "model.skops")
+    push()
+    push()
+    skops.io.dump(KMeans(2).fit(-np.eye(3)), tmp_path / "model.skops")
+    with pytest.raises(UsageError, match="numbers its clusters anew"):
+        push()
+    push("--confirm-tensors")
 
 
 def write_wheel(folder, name, number, tag="py3-none-any"):

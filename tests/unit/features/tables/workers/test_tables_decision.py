@@ -269,10 +269,6 @@ def test_classes_must_have_the_order_of_the_answers_columns():
         push(model.booster_, classes="élevé,faible", **given)
 
 
-def test_the_push_of_a_clustering_says_that_its_numbers_may_change():
-    assert "numbers its clusters anew" in "\n".join(push(cluster.KMeans(2).fit(NUMBERS)).decision.report)
-
-
 def test_the_push_says_which_name_the_outliers_get():
     served = push(ensemble.IsolationForest(n_estimators=3).fit(NUMBERS), classes=["odd", "usual"])
     assert "of its classes, -1 is called 'odd', 1 is called 'usual'" in served.decision.report
