@@ -129,7 +129,7 @@ def _name_columns(table: TextTable, reader: RowReader) -> dict[str, Sequence[str
         if UNNAMED.fullmatch(column_name(name)) and not reader.find_column(name):
             if place and not name.strip() and not is_blank(cells):
                 raise UsageError(f"column {place + 1} of the CSV has no name", mend="name it, or delete it")
-        elif name in named:
+        elif name in named and reader.knows(name):
             raise UsageError(f"the CSV has a column twice: {name!r:.80}", why=reader.describe_columns())
         else:
             named[name] = cells

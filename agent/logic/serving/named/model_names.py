@@ -71,7 +71,7 @@ class Column:
         return {composed(name).strip(): number for name, number in spelt.items()} | spelt
 
     def find_near_miss(self, text: str) -> str | None:
-        """Return a class that differs from the text only in letter case, blanks or accents."""
+        """Return a class that differs from the text only in letter case, blanks, accents or a final mark."""
         return self._classes_by_letters.get(_reduce_to_letters(text))
 
     @cached_property
@@ -353,7 +353,7 @@ def load_version(version: str) -> str:
 
 
 def _reduce_to_letters(text: str) -> str:
-    return "".join(_ACCENTS.sub("", unicodedata.normalize("NFKD", text)).casefold().split())
+    return "".join(_ACCENTS.sub("", unicodedata.normalize("NFKD", text)).casefold().split()).rstrip(".,;")
 
 
 def _without_defaults(value: object) -> dict[str, object]:

@@ -352,7 +352,7 @@ def _class(column: Column, value: Any) -> int | None:
         if value and value not in column.exact_numbers and (meant := column.find_near_miss(value)):
             raise UsageError(
                 f"column {column.name!r}: the model does not know the category {value[:SHOWN_CHARS]!r}",
-                why="another letter case, blank or accent makes another category",
+                why="another letter case, blank, accent or mark makes another category",
                 mend=f"did you mean {meant[:SHOWN_CHARS]!r}?",
             )
         return column.exact_numbers.get(value or "", column.exact_numbers.get(OTHERS))

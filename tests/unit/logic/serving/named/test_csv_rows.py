@@ -80,7 +80,7 @@ def test_blanks_around_a_category_count_only_if_the_model_knows_them():
     assert [row["a"] for row in read_question(b"a\nx\n x\n y \nz", CURL, model(names)).rows] == [0, 1, 2, 3]
 
 
-@pytest.mark.parametrize("body", ["a\noslo", "a\nZurich", "a\nNew  York", '{"a": "Oslo "}', "a=OSLO"])
+@pytest.mark.parametrize("body", ["a\noslo", "a\nZurich", "a\nNew  York", '{"a": "Oslo "}', "a=Oslo."])
 def test_a_near_miss_of_a_category_is_refused(body):
     column = Column("a", "class", classes=("Oslo", "Zürich", "New York", "*"), is_exact=True)
     names = ModelNames((column,), terms={"x": (Term("a", by_class=(0, 1, 2, 3)),)})
@@ -93,6 +93,7 @@ def test_an_extra_column_is_ignored_and_says_nothing_about_the_notation():
     row = {"ward": 1, "day": "1970-01-01", "age": 61, "bmi": 5}
     wanted = numbers(json.dumps(row).encode())
     assert numbers(start + b"61;5;call back") == numbers(json.dumps(row | {"Remarks": [1]}).encode()) == wanted
+    assert numbers(start.replace(b"Remarks", b"Remarks;Remarks") + b"61;5;a;b") == wanted
     with pytest.raises(AtollError, match="two meanings"):
         numbers(start + b"1.234;5;2.5")
 
