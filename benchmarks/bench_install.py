@@ -69,7 +69,7 @@ def main() -> int:
             times_s.append(answer_each_other(*systems[:2], package))
             for site, system in zip(NAMES[2:], systems[2:], strict=True):
                 install(system, package)
-                system.run("atoll", "join", token(systems[0], site))
+                system.run("atoll", "join", token(systems[0], site), "--allow-upgrades", "yes")
             upgrade = _upgrade(systems, newer)
             checks = json.loads(systems[1].attempt("atoll", "doctor", "--json").stdout)["checks"]
         size_mb = package.stat().st_size / 1e6

@@ -135,7 +135,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
 
 def _problems_of_upgrades(settings: SiteSettings) -> Iterator[Problem]:
     if settings.upgrades.consent and not settings.upgrades.needs_consent:
-        yield Problem(("upgrades", "consent"), "upgrades.consent does nothing without needs_consent = true")
+        yield Problem(("upgrades", "consent"), "upgrades.consent does nothing with needs_consent = false")
 
 
 def _problems_of_network(settings: SiteSettings) -> Iterator[Problem]:

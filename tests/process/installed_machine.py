@@ -20,6 +20,7 @@ class InstalledMachine:
         (self.root / "current").symlink_to("versions/0.1.0")
         (self.root / "proven").symlink_to("current")
         site.script = (str(Path(__file__).with_name("installed_agent.py")), str(self.root))
+        site.config.write_text(f"{site.config.read_text()}\n[upgrades]\nneeds_consent = false\n")
         self._manager = ServiceManager(self.root)
         self._crashes = 0
         self._is_over = threading.Event()

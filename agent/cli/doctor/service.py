@@ -65,11 +65,9 @@ def service_findings(settings: SiteSettings, *, is_running: bool) -> Iterator[Fi
         yield guarded("service", partial(service, unit, is_running=is_running))
     elif SYSTEMD.exists() and not _output("systemctl", "show", UNIT, "--property=LoadState"):
         yield guarded("service", partial(not_measured, "systemctl does not respond"))
-    if is_packaged := not why_fixed(Path(sys.prefix)):
+    if not why_fixed(Path(sys.prefix)):
         yield guarded("upgrades", partial(_upgrades, settings, DEFAULT_CONFIG))
-    floors = [name for name, dataset in settings.datasets.items() if dataset.privacy != MinimumPrivacy()]
-    if is_packaged or floors:
-        yield guarded("consent to upgrades", partial(_consent, settings, floors, is_packaged=is_packaged))
+        yield guarded("consent to upgrades", partial(_consent, settings))
     if not is_running:
         yield guarded("last run", partial(_last_run, settings))
 
@@ -85,16 +83,17 @@ def _upgrades(settings: SiteSettings, config: Path) -> Finding:
     return fine("the installer can verify who signed an upgrade")
 
 
-def _consent(settings: SiteSettings, floors: list[str], *, is_packaged: bool) -> Finding:
-    """Whether admins can run programs as root here, and so get around the privacy floors of these data sets."""
+def _consent(settings: SiteSettings) -> Finding:
+    """Whether admins can run programs as root here, and so get around the minimum privacy levels of datasets."""
     if settings.upgrades.needs_consent:
         return fine("the installer takes only the package that this site's file names")
-    where = "here" if is_packaged else "once Atoll is installed from the Debian package"
-    file = DEFAULT_CONFIG if is_packaged else "the site's settings"
-    around = f", and so get around the minimum privacy level of {abridged(floors, FLOORS_SHOWN)}" if floors else ""
+    allowed = "any admin can install a release that runs as root, as this site's file allows"
+    floors = [name for name, dataset in settings.datasets.items() if dataset.privacy != MinimumPrivacy()]
+    if not floors:
+        return fine(allowed)
     return fine(
-        f"{where}, any admin can install a release that runs as root, without asking this site{around}",
-        f"unless you trust all admins that far, set needs_consent = true in [upgrades] of {file},"
+        f"{allowed}, and so get around the minimum privacy level of {abridged(floors, FLOORS_SHOWN)}",
+        f"unless you trust all admins that far, set needs_consent = true in [upgrades] of {DEFAULT_CONFIG},"
         " and run `atoll reload`: see docs/operate/upgrade.md",
     )
 

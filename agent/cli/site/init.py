@@ -10,6 +10,7 @@ from agent.cli.shared.local_site_folder import LocalSiteFolder
 from agent.cli.shared.output import print_json
 from agent.cli.shared.passphrase import new_passphrase
 from agent.cli.shared.service_user import adopt
+from agent.cli.site.consent_prompts import choose_consents
 from agent.cli.site.local_site_takeover import (
     carried_settings,
     describe_models,
@@ -82,6 +83,7 @@ def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
     private = plan_addresses(settings).only_private()
     if private and is_asking:
         args.announce, private = ask_address(private), ""
+    consents = choose_consents(args, may_ask=is_asking)
     secret = new_passphrase(args.passphrase_file)  # last, so that nobody types it in vain
     with all_or_nothing(settings.identity_dir, config):
         make_state_dir(settings)
@@ -104,7 +106,7 @@ def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
         )
         keep_root_certificate(result.keys.root, config)
         adopt(settings, config)
-    notes += add_settings(config, announce_setting(args))
+    notes += add_settings(config, announce_setting(args) | consents)
     remarks = []
     if local_site is not None:
         remarks = describe_models(local_site)

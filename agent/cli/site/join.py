@@ -13,6 +13,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from agent.cli.shared.config_lookup import config_path, own_config
@@ -20,6 +21,7 @@ from agent.cli.shared.output import print_json
 from agent.cli.shared.service_user import adopt
 from agent.cli.shared.standard_streams import report
 from agent.cli.shared.text_files import read_line
+from agent.cli.site.consent_prompts import choose_consents
 from agent.cli.site.enrolment import enrol
 from agent.cli.site.environment_proxy import keep_proxy
 from agent.cli.site.join_client import REFUSED, ConnectOptions, IssuedCredentials, admit
@@ -135,7 +137,7 @@ def _decoded(text: str) -> Token | PrivateEnrolmentKey:
 
 def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wanted: Callable[[], bool]) -> int:
     """Join the token's cluster, and start the site if it is installed as a package."""
-    joined = join_cluster(args, token, is_wanted)
+    joined = join_cluster(args, token, is_wanted, partial(choose_consents, args))
     if args.json:
         print_json(joined.facts)
     else:
@@ -147,16 +149,21 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
 
 
 def join_cluster(
-    args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wanted: Callable[[], bool] = lambda: True
+    args: argparse.Namespace,
+    token: Token | PrivateEnrolmentKey,
+    is_wanted: Callable[[], bool] = lambda: True,
+    choose: Callable[[], dict[str, object]] = dict,
 ) -> Joined:
     """Join the token's cluster, and write what this site needs to run.
 
-    A machine with an enrolment key waits for an admin as long as ``is_wanted`` says so.
+    A machine with an enrolment key waits for an admin as long as ``is_wanted`` says so. ``choose`` returns further
+    settings; it is called after the checks of this machine, and before the token is spent.
     """
     settings = planned_settings(args)
     config = config_path(args)
     returning = find_returning_site(token, settings) if isinstance(token, Token) else None
     notes = [] if returning else check_machine(args, settings)
+    added = announce_setting(args) | choose()
     ways = ConnectOptions(settings.seeds, proxy_of(settings.network), os.environ, lambda: announced(token, settings))
     if isinstance(token, Token) and returning:
         admission = readmit(token, returning, settings, own_config(args), timeout_s=args.timeout, ways=ways)
@@ -176,7 +183,6 @@ def join_cluster(
             "discovery.seeds": list(admission.seeds),
         },
     )
-    added = announce_setting(args)
     is_proxy_new = admission.proxy is not None and settings.network.proxy is None
     if admission.proxy is not None and is_proxy_new:
         added |= keep_proxy(admission.proxy, settings, config)

@@ -37,6 +37,11 @@ def ask_address(own: str) -> list[str]:
     return [given] if given else []
 
 
+def ask_yes_or_no(question: str) -> bool:
+    """Ask until the answer is clear; an empty one means no."""
+    return _answer(question, _yes_or_no, "no") == "yes"
+
+
 def _answer(question: str, parse: Callable[[str], str], default: str) -> str:
     while True:
         print(f"{question}{f' [{default}]' if default else ''}: ", end="", file=sys.stderr, flush=True)
@@ -53,6 +58,13 @@ def _tier(text: str) -> str:
     if text not in TIERS:
         raise argparse.ArgumentTypeError(f"{text!r} is not a tier")
     return text
+
+
+def _yes_or_no(text: str) -> str:
+    for word in ("yes", "no"):
+        if text.lower() in (word, word[0]):
+            return word
+    raise argparse.ArgumentTypeError("answer yes or no")
 
 
 def _country(text: str) -> str:

@@ -11,6 +11,7 @@ from agent.cli.shared.config_lookup import config_option, config_path
 from agent.cli.shared.output import print_json
 from agent.cli.shared.service_user import adopt
 from agent.cli.site import local_site_takeover as takeover
+from agent.cli.site.consent_prompts import choose_consents
 from agent.cli.site.new_site_files import (
     add_settings,
     all_or_nothing,
@@ -48,13 +49,14 @@ def move_member(args: argparse.Namespace, source: Path) -> int:
         carried = takeover.carried_settings(folder, args)
         settings = planned_settings(args, carried)
         notes = check_machine(args, settings)
+        consents = choose_consents(args)
         with all_or_nothing(settings.identity_dir, config):
             make_state_dir(settings)
             is_written = takeover.write_carried_settings(config, name, settings, carried)
             takeover.copy_state(folder, settings, keystore.load)
             keep_root_certificate(keys.root, config)
             adopt(settings, config)
-        notes += add_settings(config, announce_setting(args))
+        notes += add_settings(config, announce_setting(args) | consents)
         notes += takeover.finish_takeover(folder, config, {} if is_written else carried)
     if args.json:
         print_json({"site": keys.site.hex(), "name": name, "cluster": keys.cluster.hex(), "config": str(config)})

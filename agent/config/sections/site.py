@@ -65,9 +65,9 @@ class FleetSection(Struct):
 class UpgradesSection(Struct):
     """Who decides which version of Atoll runs here. See docs/operate/upgrade.md."""
 
-    needs_consent: bool = setting(False, FILE_ONLY, is_live=True)
-    """Whether `atoll upgrade` waits for `consent`. If not, any admin can run a program as root here. The installer
-    reads this file itself, so the rule holds even if the agent is compromised."""
+    needs_consent: bool = setting(True, FILE_ONLY, is_live=True)
+    """Whether `atoll upgrade` waits for `consent`. If not, any admin can run a program as root here. `atoll init` and
+    `atoll join` ask. The installer reads this file itself, so the rule holds even if the agent is compromised."""
 
     consent: Annotated[str, _is_consent] = setting("", FILE_ONLY, is_live=True)
     """The one package that may be installed, as `atoll upgrade digest FILE` prints it; or the version that may be taken

@@ -23,7 +23,7 @@ def test_a_reload_applies_what_was_added_and_removed_and_keeps_the_addresses(use
     before, listen = own.read_text(), tomllib.loads(running.read_text())["listen"]
     assert user.atoll("reload").stdout == "nothing has changed\n"
 
-    user.add_settings("http_port = 9\n[upgrades]\nneeds_consent = true")
+    user.add_settings("http_port = 9\n[upgrades]\nneeds_consent = false")
     told = user.atoll("reload")
     assert told.stdout == "applied: upgrades.needs_consent\n"
     assert "only the next `atoll serve` uses listen.http_port" in told.stderr

@@ -54,12 +54,15 @@ MANUAL = Manual()
 ANSWERING_S = 60.0
 OLDER, NEWER = version(), "99.0.0"
 SECRET = "correct horse battery"
+CONSENTS = {"May admins upgrade": "yes"}
+"""Answers to the questions of ``atoll join``."""
 FOUNDING = {
     "Name": "berlin",
     "Region": "north",
     "Tier": "",
     "Country": "DE",
     "Others reach": "10.99.0.1",
+    **CONSENTS,
     "assphrase": SECRET,
     "Again": SECRET,
 }
@@ -201,7 +204,7 @@ def answer_each_other(berlin: System, shop: System, package: Path) -> float:
         list(pool.map(install, (berlin, shop), [package] * 2))
     berlin.type(MANUAL.step("atoll init"), FOUNDING)
     created = berlin.run(*MANUAL.step("atoll token create --name shop-7").split()).strip()
-    shop.type(MANUAL.step("atoll join", TOKEN=created))
+    shop.type(MANUAL.step("atoll join", TOKEN=created), CONSENTS)
     for site in ("berlin", "shop-7"):
         berlin.type(f"atoll model push examples/double.onnx --name at-{site} --version 1 --sites {site}")
     wait_for(lambda: serves(shop, "at-berlin") and serves(berlin, "at-shop-7"), 30, "both answer")
@@ -452,16 +455,15 @@ def test_a_version_goes_to_all_sites_and_back(systems):
     before = settings.read_text()
 
     def set_upgrades(lines: str) -> None:
-        text, count = re.subn(r"(?m)^\[upgrades\]$", f"[upgrades]\n{lines}", before)
-        settings.write_text(text if count else f"{before}\n[upgrades]\n{lines}\n")
+        settings.write_text(before.replace("\nneeds_consent = false\n", f"\n{lines}\n"))
         shop.run("atoll", "reload")
 
-    set_upgrades("needs_consent = true")
+    set_upgrades("")
     berlin.type(f"{command} --observe 1s")
     wait_for(lambda: keeps(berlin, wanted), 120, "the site that needs no consent has it")
     wait_for(lambda: consent in shop.attempt("atoll", "upgrade", "status").stdout, 60, "it asks")
     assert (shop.root / "opt/atoll/current").readlink() == Path("versions", OLDER)
-    set_upgrades(f"needs_consent = true\n{consent}")
+    set_upgrades(consent)
     wait_for(lambda: all(keeps(machine, wanted) for machine in systems), 120, "all have it")
     settings.write_text(before)
     shop.run("atoll", "reload")

@@ -25,6 +25,7 @@ ANSWERS = {
     "Tier": "",
     "Country": "DE",
     "Others reach": "10.99.0.1",
+    "May admins upgrade": "",
     "assphrase": SECRET,
     "Again": SECRET,
 }

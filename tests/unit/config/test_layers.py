@@ -63,6 +63,12 @@ def test_what_protects_data_is_taken_only_if_delegated_and_then_as_a_whole(text:
     assert (taken.refused, taken.settings.serving.slots) == ({}, 2)
 
 
+def test_no_delegation_lets_an_admin_consent_to_upgrades() -> None:
+    for text in ("upgrades.needs_consent = false", 'upgrades.consent = "1.2.0:back"'):
+        found = layers(SHOP, text)
+        assert ("only in a site's own file" in found.refused["d0"], found.settings.upgrades.only) == (True, "")
+
+
 def test_an_admin_may_tighten_without_a_delegation() -> None:
     assert layers("", 'serving.code.allowed = "none"').settings.serving.code.allowed == "none"
 

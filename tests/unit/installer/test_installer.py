@@ -109,7 +109,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     (root / "current").symlink_to("versions/1.0.0")
     state = tmp_path / "state"
     (state / "run").mkdir(parents=True)
-    settings = parse(f'[site]\nstate_dir = "{state}"\n')
+    settings = parse(f'[site]\nstate_dir = "{state}"\n[upgrades]\nneeds_consent = false\n')
     agent = OrderFiles(settings.runtime_dir)
     return Machine(tmp_path, Releases(tmp_path), settings, Service(root, agent))
 
@@ -228,13 +228,10 @@ def test_an_order_to_give_a_version_up_may_come_twice(machine: Machine) -> None:
 
 
 def consenting(machine: Machine, consent: str) -> None:
-    text = (
-        f'[site]\nstate_dir = "{machine.settings.state_dir}"\n[upgrades]\nneeds_consent = true\nconsent = "{consent}"\n'
-    )
-    machine.settings = parse(text)
+    machine.settings = parse(f'[site]\nstate_dir = "{machine.settings.state_dir}"\n[upgrades]\nconsent = "{consent}"')
 
 
-def test_a_site_that_keeps_upgrades_to_itself_takes_only_the_package_that_its_file_names(machine: Machine) -> None:
+def test_by_default_a_site_takes_only_the_package_that_its_file_names(machine: Machine) -> None:
     good, attempts = package("1.1.0"), (Rollout(attempt=attempt, waves=()) for attempt in count(1))
     digest = release("1.1.0", good)[0].builds[0].manifest.hex()
     consenting(machine, "")

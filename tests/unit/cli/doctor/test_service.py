@@ -99,16 +99,17 @@ def test_root_must_know_the_cluster(settings: SiteSettings, tmp_path: Path, monk
 
 
 @pytest.mark.parametrize("floor", ["secure_sum = true", "sites_min = 3", "epsilon_total = 5.0"])
-def test_a_site_with_a_floor_is_advised_to_keep_upgrades_to_itself(tmp_path: Path, floor: str) -> None:
+def test_a_site_with_a_floor_is_advised_to_keep_upgrades_to_itself(monkeypatch, tmp_path: Path, floor: str) -> None:
+    monkeypatch.setattr(doctor_service, "why_fixed", lambda _: "")
     text = f'[site]\nstate_dir = "{tmp_path}"\n[datasets.d]\npath = "/d"\n[datasets.d.privacy]\n'
 
     def found(more: str) -> Finding | None:
         return findings(parse(text + more)).get("consent to upgrades")
 
-    assert found("") is None
-    assert found(floor).ok
-    assert "needs_consent = true" in found(floor).mend
-    assert not found(f"{floor}\n[upgrades]\nneeds_consent = true").mend
+    allowed = "\n[upgrades]\nneeds_consent = false"
+    assert (found(floor).word, "only the package" in found(floor).evidence) == ("ok", True)
+    assert (found(allowed).word, "runs as root" in found(allowed).evidence) == ("ok", True)
+    assert (found(floor + allowed).word, "needs_consent = true" in found(floor + allowed).mend) == ("advice", True)
 
 
 def test_shareable_findings_lack_the_journal(monkeypatch):
@@ -118,11 +119,3 @@ def test_shareable_findings_lack_the_journal(monkeypatch):
     monkeypatch.setattr("agent.cli.doctor.doctor.run_checks", lambda *_, **__: [finding])
     assert "Meier" in finding.evidence
     assert shareable_checks(None)[0].evidence.endswith("last result exit-code")
-
-
-def test_a_packaged_site_is_told_that_admins_have_root(monkeypatch, tmp_path):
-    monkeypatch.setattr(doctor_service, "why_fixed", lambda _: "")
-    text = f'[site]\nstate_dir = "{tmp_path}"\n'
-    told = findings(parse(text))["consent to upgrades"]
-    assert (told.word, "runs as root" in told.evidence, "needs_consent = true" in told.mend) == ("advice", True, True)
-    assert findings(parse(f"{text}[upgrades]\nneeds_consent = true"))["consent to upgrades"].word == "ok"

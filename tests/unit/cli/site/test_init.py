@@ -101,3 +101,11 @@ def test_the_first_site_must_fit_the_vocabulary(bare: "Atoll", tmp_path: Path) -
     found = bare("init", *words, *CLAIMS, "--passphrase-file", tmp_path / "pass", "--jurisdictions", "DE")
     assert found.code == 1
     assert not (tmp_path / "s").exists()
+
+
+def test_admins_get_root_only_if_the_operator_allows_it(bare: "Atoll", founded: Path, tmp_path: Path) -> None:
+    assert load(founded).upgrades.needs_consent
+    (tmp_path / "pass").write_text("long enough\n")
+    words = ("--config", tmp_path / "c.toml", "--state-dir", tmp_path / "s", "--passphrase-file", tmp_path / "pass")
+    assert bare("init", *words, *CLAIMS, "--allow-upgrades", "yes").code == 0
+    assert not load(tmp_path / "c.toml").upgrades.needs_consent

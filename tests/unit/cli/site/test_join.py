@@ -6,6 +6,7 @@ import os
 import socket
 import sys
 import threading
+import tomllib
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -518,3 +519,35 @@ def test_announce_is_added_to_an_existing_file_and_may_not_contradict_it(listeni
     assert join(listening.token(), "--announce", "paris.example.org:443").code == 0
     assert load(config).listen.announce == ("paris.example.org:443",)
     assert config.read_text().startswith(own)
+
+
+def at_terminal(monkeypatch: pytest.MonkeyPatch, typed: str) -> None:
+    keyboard = io.StringIO(typed)
+    keyboard.isatty = lambda: True
+    monkeypatch.setattr("sys.stdin", keyboard)
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+
+
+@pytest.mark.parametrize(("typed", "needs_consent"), [("\n\n", True), ("sure\nY\n\n", False)])
+def test_the_operator_is_asked_about_upgrades_and_the_answer_is_kept(
+    listening, join, tmp_path, monkeypatch, typed, needs_consent
+):
+    at_terminal(monkeypatch, typed)
+    found = join(listening.token())
+    assert (found.code, "runs as root" in found.err) == (0, True)
+    assert tomllib.loads((tmp_path / "atoll.toml").read_text())["upgrades"] == {"needs_consent": needs_consent}
+
+
+def test_without_a_terminal_or_flag_upgrades_need_consent(listening, join, tmp_path):
+    assert join(listening.token()).code == 0
+    assert load(tmp_path / "atoll.toml").upgrades.needs_consent
+
+
+def test_an_answer_in_the_file_is_neither_asked_again_nor_overridden(listening, join, tmp_path, monkeypatch):
+    config = tmp_path / "atoll.toml"
+    config.write_text(f'[site]\nstate_dir = "{tmp_path}/state"\n[upgrades]\nneeds_consent = true\n')
+    found = join(listening.token(), "--allow-upgrades", "yes")
+    assert (found.code, "--allow-upgrades yes contradicts" in found.err, listening.requests) == (1, True, 0)
+    at_terminal(monkeypatch, "yes\n")
+    found = join(listening.token())
+    assert (found.code, "upgrade" in found.err, load(config).upgrades.needs_consent) == (0, False, True)

@@ -114,10 +114,10 @@ def test_the_digest_of_a_package_is_the_consent_to_what_an_admin_signs_for_it(
     file = package(tmp_path / "deb", "1.2.0", "amd64")
     line = bare("upgrade", "digest", file).out
     assert run("upgrade", file, "--all").code == 0
-    only = read.parse(f"[upgrades]\nneeds_consent = true\n{line}").upgrades.only
+    only = read.parse(f"[upgrades]\n{line}").upgrades.only
     assert only == f"1.2.0:{submitted(canned).builds[0].manifest.hex()}"
     assert "takes one file" in bare("upgrade", "digest").err
-    for text in (f"[upgrades]\n{line}", '[upgrades]\nneeds_consent = true\nconsent = "1.2.0"'):
+    for text in (f"[upgrades]\nneeds_consent = false\n{line}", '[upgrades]\nconsent = "1.2.0"'):
         with pytest.raises(ConfigError, match=r"upgrades\.consent"):
             read.parse(text)
 
