@@ -394,6 +394,8 @@ class Applications(Struct):
     """Further tokens are held back, because the site does not know yet whether they were revoked."""
     elsewhere: Annotated[tuple[ApplicationToken, ...], AtMost(TOKENS_AT_ONCE)] = ()
     """Tokens of the fleet that are valid only in other jurisdictions. They are refused with that reason."""
+    exempts_local: bool = False
+    """Whether requests that come through no proxy need no token, whatever ``GatewayLimits`` says."""
 
 
 class ControlMetrics(Struct):

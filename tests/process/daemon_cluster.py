@@ -48,6 +48,7 @@ CLI_S_MAX = 60.0 * PATIENCE
 WITH_TRAINERS = {("job", "submit"), ("job", "try")}
 """Commands that start trainers, and so are forked from the process that has loaded PyTorch."""
 CONSENT = "plain_updates = true  # of the tests\n"
+PLAIN_HTTP = "plain_http = true  # in a network of the test's own\n"
 T = TypeVar("T")
 
 _addresses = count(1)
@@ -143,8 +144,8 @@ class Daemon:
 
     def configure(self, extra: str = "", listen: str = "") -> None:
         """Write the settings; ``extra`` is more TOML."""
-        if not self.host.startswith("127.") and "http_tokens" not in listen:
-            listen += '\nhttp_tokens = "never"'  # in a network of the test's own
+        if "http_tokens" not in listen and "public_url" not in listen:
+            listen += '\nhttp_tokens = "never"'  # tests that share a site send requests with and without a token
         self.config.write_text(
             f'[site]\nstate_dir = "{self.state_dir}"\nruntime_dir = "{self.folder / "run"}"\n'
             f'[listen]\nhttp_host = "{self.host}"\nmesh_host = "{self.host}"\n{listen}\n{extra}\n'
@@ -155,7 +156,9 @@ class Daemon:
     def _write_consent(self) -> None:
         """Add it to settings with a dataset, or take it out for a released program, which would refuse the key."""
         before = self.config.read_text() if self.config.exists() else ""
-        text = before.replace(CONSENT, "")
+        text = before.replace(CONSENT, "").replace(PLAIN_HTTP, "")
+        if not self.host.startswith("127.") and _knows_consent(self.program):  # one release has brought both keys
+            text = text.replace("[listen]\n", f"[listen]\n{PLAIN_HTTP}")
         self._has_had_data |= "[datasets." in text  # so that removing a dataset changes no other setting
         is_wanted = self.allows_plain_updates and self._has_had_data and "\nplain_updates" not in text
         if is_wanted and _knows_consent(self.program):

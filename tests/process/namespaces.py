@@ -101,6 +101,8 @@ class Site(Daemon):
         super().__init__(folder, name, extra, host="127.0.0.1", within=machine.within)
 
     def configure(self, extra: str = "", listen: str = "") -> None:
+        if "http_tokens" not in listen:
+            listen += '\nhttp_tokens = "never"'  # as in ``Daemon``
         self.config.write_text(
             f'[site]\nstate_dir = "{self.state_dir}"\nruntime_dir = "{self.folder / "run"}"\n'
             f"[listen]\n{listen}\n{extra}\n"

@@ -86,6 +86,8 @@ atoll() {{
 }}
 run() {{
     grep -q datasets "$1" || cat {folder}/settings.toml >> "$1"
+    # A reader follows one page. Here, the token of one page would lock out the requests of all later ones.
+    grep -q '^http_tokens' "$1" || sed -i 's/^\\[listen]$/&\\nhttp_tokens = "never"/' "$1"
     if [ "$1" = {folder}/site1.toml ]; then printf '\\n[login]\\nhost = "{host}"\\n' >> "$1"; fi
     {atoll} run --config "$1" >> "$1.log" 2>&1 &
     echo $! | tee "$1.pid" >> {folder}/pids

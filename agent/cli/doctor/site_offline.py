@@ -211,7 +211,8 @@ def _applications(settings: SiteSettings) -> Finding:
     where = f"{listen.http_host}:{listen.http_port}"
     who = "whoever has a token" if listen.is_token_required else "whoever reaches it"
     if listen.is_local:
-        need = "with a token" if listen.is_token_required else "without a token"
+        needs = {"always": "with a token", "auto": "without a token until there are applications"}
+        need = needs.get(listen.http_tokens, "without a token")
         who = f"programs of this machine, {need}"
     mends = []
     if not listen.is_local and not listen.is_token_required:

@@ -8,6 +8,7 @@ import ssl
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import quote
 
@@ -17,10 +18,32 @@ from agent.cli.shared.text_files import read_line, unreadable
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.text_file_encoding import plain_pem
 from agent.logic.serving.error_responses import TooLarge
+from agent.wire.answers.application_tokens import OperatorToken
 from agent.wire.answers.status import ModelsStatus
 
-Endpoint = tuple[str, ssl.SSLContext | None] | AdminClient
-"""The address of a gateway with its TLS context, or a login whose site passes requests on to its gateway."""
+
+@dataclass(slots=True)
+class Gateway:
+    """A site's port for applications."""
+
+    address: str
+    """``host:port``."""
+    context: ssl.SSLContext | None
+    """None: plain HTTP."""
+    admin: AdminClient | None = None
+    """The site's admin socket, if the user operates it."""
+    operator_token: str = field(default="", repr=False)
+    """For requests that bring no token; empty if the site needs none."""
+
+    def renew_operator_token(self) -> None:
+        """Ask the site for the operator's token, if the user operates it."""
+        if self.admin is not None:
+            with suppress(NotFound):  # an earlier release still runs
+                self.operator_token = OperatorToken.read(self.admin.get("/1/applications/operator-token")).token
+
+
+Endpoint = Gateway | AdminClient
+"""A gateway, or a login whose site passes requests on to its gateway."""
 
 ANSWER_BYTES_MAX = 256 << 20
 """Far above what a site sends by default."""
@@ -68,13 +91,12 @@ def gateway_response(
                 raise _error_over_login(response, read_body(response, ANSWER_BYTES_MAX))
             yield response, sent_at
         return
-    address, context = endpoint
+    address, context = endpoint.address, endpoint.context
     connection = _connection_to(address, context, args.timeout)
     is_answered = False
     try:
         sent_at = time.perf_counter()
-        connection.request(method, path, body, headers)
-        response = connection.getresponse()
+        response = _send(connection, endpoint, method, path, body, headers)
         if response.status != http.client.OK:
             raise error_of(response, read_body(response, ANSWER_BYTES_MAX))
         is_answered = True
@@ -89,6 +111,29 @@ def gateway_response(
         ) from error
     finally:
         connection.close()
+
+
+def _send(
+    connection: http.client.HTTPConnection,
+    gateway: Gateway,
+    method: str,
+    path: str,
+    body: bytes | None,
+    headers: Mapping[str, str],
+) -> http.client.HTTPResponse:
+    def send() -> http.client.HTTPResponse:
+        own = {"Authorization": f"Bearer {gateway.operator_token}"} if gateway.operator_token else {}
+        connection.request(method, path, body, {**own, **headers})
+        return connection.getresponse()
+
+    response = send()
+    # During a long series of requests, the agent may restart, or get its first application.
+    if response.status == http.client.UNAUTHORIZED and "Authorization" not in headers:
+        gateway.renew_operator_token()
+        if gateway.operator_token:
+            connection.close()
+            return send()
+    return response
 
 
 def _connection_to(address: str, context: ssl.SSLContext | None, timeout_s: float) -> http.client.HTTPConnection:
@@ -147,21 +192,24 @@ def error_text(answer: object) -> str:
 
 
 def endpoint_of(args: argparse.Namespace) -> Endpoint:
-    """The site's ``host:port``, and the TLS context if it uses TLS there."""
+    """Return how the command's site takes requests."""
     if args.url:
         scheme, is_url, rest = args.url.rpartition("://")
         context = ssl.create_default_context() if scheme == "https" else None
         address = rest.rstrip("/") if is_url else args.url
         if is_url and not re.search(r"/|:[^]]*$", address):  # a URL may leave out its usual port
             address += ":443" if context else ":80"
-        return address, context
+        return Gateway(address, context)
     client: AdminClient = args.find_admin() if "find_admin" in args else admin_client(args)  # of ``agent.client``
     if client.is_login:
         return client
     status = ModelsStatus.read(client.get("/1/status"))
+    gateway = Gateway(status.http, None, client)
+    if status.is_token_required:
+        gateway.renew_operator_token()
     if not (shown := status.http_certificate):
-        return status.http, None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        return gateway
+    context = gateway.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # trust exactly this certificate, whatever name it has
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
@@ -171,7 +219,7 @@ def endpoint_of(args: argparse.Namespace) -> Endpoint:
         raise UsageError(f"{shown} is not a PEM certificate", why=error.reason or "") from None
     except OSError as error:
         raise unreadable(shown, error) from None
-    return status.http, context
+    return gateway
 
 
 def _token(source: Path) -> str:

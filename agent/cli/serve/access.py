@@ -1,4 +1,4 @@
-"""How applications reach a site of ``atoll serve``: its URL, and a token if it listens beyond loopback.
+"""How applications reach a site of ``atoll serve``: its URL, and a token if requests need one.
 
 The site keeps only the token's hash. The token itself is in a file that only the user can read, so that each start
 prints the same one.
@@ -20,13 +20,11 @@ from agent.drivers.network.http_proxy import authority
 from agent.drivers.system.file_locks import FileLock
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import UsageError
-from agent.logic.serving.token_authentication import EVERY_MODEL, READ
+from agent.logic.serving.token_authentication import EVERY_MODEL, READ, SERVE
 from agent.wire.answers.application_tokens import NewToken, TokenList
 from agent.wire.answers.page_links import PageLink
 from agent.wire.documents.application import token_id
 
-APPLICATION = "atoll-serve"
-"""The name of the token in ``atoll app token list`` and in the usage report."""
 TOKEN_FILE_BYTES_MAX = 1024
 """Far above any token."""
 _ALL_IPV4, _ALL_IPV6 = "0.0.0.0", "::"  # noqa: S104 - compared
@@ -51,9 +49,9 @@ def open_access(site: LocalSite) -> Access:
     """Return how the site is reached, and make a token if requests need one and the former one is gone."""
     status = site.wait_until_ready()
     given = read_config(site.folder)["listen"]
-    listen = ListenSection(**{key: given[key] for key in ("http_host", "http_tokens", "public_url") if key in given})
+    listen = ListenSection(**{key: given[key] for key in ("http_host", "public_url") if key in given})
     token, replaces_token = "", False
-    if listen.is_token_required:
+    if status.is_token_required:
         with FileLock(site.folder.change_lock):
             token, replaces_token = _keep_token(site)
     address = status.http
@@ -77,12 +75,12 @@ def _keep_token(site: LocalSite) -> tuple[str, bool]:
     with suppress(UsageError):  # the user has deleted the file to get a new token
         token = read_line(site.folder.token, TOKEN_FILE_BYTES_MAX).strip()
     rows = TokenList.read(site.admin.get("/1/applications/tokens")).tokens
-    former = next((row for row in rows if row.name == APPLICATION and not row.is_fleet), None)
+    former = next((row for row in rows if row.name == SERVE and not row.is_fleet), None)
     if former is not None and former.state != "revoked":
         if former.id == token_id(hashlib.sha256(token.encode()).digest()):
             return token, False
-        site.admin.post("/1/applications/revoke", {"name": APPLICATION})
-    wanted = {"name": APPLICATION, "scopes": [EVERY_MODEL, READ]}
+        site.admin.post("/1/applications/revoke", {"name": SERVE})
+    wanted = {"name": SERVE, "scopes": [EVERY_MODEL, READ]}
     token = NewToken.read(site.admin.post("/1/applications/tokens", wanted)).token
     replace_file(site.folder.token, f"{token}\n".encode())
     return token, former is not None

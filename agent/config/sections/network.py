@@ -39,10 +39,10 @@ class ListenSection(Struct):
     http_tokens: Literal["auto", "always", "never"] = setting(
         "auto", DELEGATED, is_live=True, stricter=later_in("never", "auto", "always"), harmless=("always",)
     )
-    """Whether applications need a token (`atoll app token create`) for HTTP, gRPC and metrics. `auto`: only if
-    `http_host` is not loopback, or `public_url` is set. `always`: on loopback too, for instance behind a proxy.
-    `never`: anyone who can reach the port may use it. A token that is sent is always checked; `/v2/health` needs
-    none."""
+    """Whether applications need a token (`atoll app token create`) for HTTP, gRPC and metrics. `auto`: from the
+    first application or token on, if `http_host` is not loopback, if `public_url` is set, and for requests with a
+    proxy's headers. `never`: anyone who can reach the port may use it, and no application's limits apply to them. A
+    token that is sent is always checked; `/v2/health` needs none."""
 
     http_certificate: Annotated[Path | None, absolute_path] = setting(
         None, DELEGATED, example="/etc/atoll/tls/fullchain.pem"
@@ -105,7 +105,7 @@ class ListenSection(Struct):
 
     @property
     def is_token_required(self) -> bool:
-        """Whether applications need a token."""
+        """Whether requests need a token even while there are no applications."""
         return self.http_tokens == "always" or (self.http_tokens == "auto" and not self.is_local)
 
 

@@ -31,22 +31,32 @@ from agent.logic.serving.cluster_wide_application_tokens import (
     valid_here,
 )
 from agent.logic.serving.revoked_tokens import REVOKED_KEY, RevokedTokens
-from agent.logic.serving.token_authentication import EVERY_MODEL, MAKE_ONE, PAGE, SECRET_BYTES, check_scopes, mint
+from agent.logic.serving.token_authentication import (
+    EVERY_MODEL,
+    LOCAL,
+    MAKE_ONE,
+    PAGE,
+    SECRET_BYTES,
+    SERVE,
+    check_scopes,
+    mint,
+)
 from agent.logic.serving.token_store import TABLE, StoredToken, TokenChange, TokenStore
 from agent.logic.site.entries_in_force import list_all_entries, list_entries
 from agent.logic.site.site import Site
-from agent.wire.answers.application_tokens import ChangedToken, NewToken, TokenList, TokenRow
+from agent.wire.answers.application_tokens import ChangedToken, NewToken, OperatorToken, TokenList, TokenRow
 from agent.wire.catalog_documents import Scope
 from agent.wire.documents.application import ApplicationEntry, EntryToken, token_id
 from agent.wire.gateway_control_messages import ApplicationToken
 
 LIFE_S = (60.0, 10 * 365 * 86_400.0)
 """Bounds of a token's life. More than ten years is a mistyped unit; ``life_s`` 0 means no limit."""
-PAGE_TOKENS_MAX = 256
+INTERNAL_TOKENS_MAX = 256
 """One for each publisher that asks models here; the oldest is made anew when it is needed again."""
 
-Admitted = tuple[tuple[ApplicationToken, ...], tuple[ApplicationEntry, ...], bool, tuple[ApplicationToken, ...]]
-"""The valid tokens, the active entries, whether further tokens are held back, and those valid only elsewhere."""
+Admitted = tuple[tuple[ApplicationToken, ...], tuple[ApplicationEntry, ...], bool, tuple[ApplicationToken, ...], bool]
+"""The valid tokens, the active entries, whether further tokens are held back, those valid only elsewhere, and whether
+this machine's programs need no token."""
 Tell = Callable[[], Awaitable[bool]]
 
 
@@ -63,8 +73,8 @@ class AdminApplications:
         """Not for callers: use ``open``."""
         self._store, self._book, self.listen, self._site = store, book, listen, site
         self._changing = asyncio.Lock()
-        self._page_tokens: dict[tuple[str, ...], tuple[str, ApplicationToken]] = {}
-        """Each secret with its token, by the patterns of its models."""
+        self._internal_tokens: dict[tuple[str, ...], tuple[str, ApplicationToken]] = {}
+        """Each secret with its token, by its name and the patterns of its models."""
         self._fleet_tokens: tuple[ApplicationToken, ...] = ()
         self._tokens_elsewhere: tuple[ApplicationToken, ...] = ()
         self._fleet_sources: object = None
@@ -111,19 +121,36 @@ class AdminApplications:
         """Number of valid tokens that only this site knows."""
         return len(self._book.valid(wall_s()))
 
+    @property
+    def is_token_required(self) -> bool:
+        """Whether requests without a token are refused."""
+        return self.listen.is_token_required or (self.listen.http_tokens == "auto" and self._has_applications())
+
+    def _has_applications(self) -> bool:
+        """Revoked and suspended ones count, or the last customer to lose its token would get every model."""
+        if any(token.name != SERVE for token in self._book.all()):
+            return True
+        return self._site is not None and bool(self._list_entries() or self._site.catalog.of_kind(Scope))
+
     def valid(self) -> tuple[ApplicationToken, ...]:
         """All valid tokens, for the gateway; this site's own take precedence over the fleet's."""
         own = apply_entries(self._book.valid(wall_s()), self._list_entries())
         tokens = [*own, *self._of_fleet()]
         if self._awaits_witnesses:
             tokens = [token for token in own if token.hash in self._created_anew]
-        return (*tokens, *(token for _, token in self._page_tokens.values()))
+        return (*tokens, *(token for _, token in self._internal_tokens.values()))
 
     def list_admitted(self) -> Admitted:
         """Return all that the gateway knows of applications."""
         entries = {} if self._site is None else list_entries(self._site)
         valid = self.valid()  # also brings those of other jurisdictions up to date
-        return valid, tuple(entries.values()), self._awaits_witnesses, self._tokens_elsewhere
+        return (
+            valid,
+            tuple(entries.values()),
+            self._awaits_witnesses,
+            self._tokens_elsewhere,
+            not self.is_token_required,
+        )
 
     def _list_entries(self) -> dict[str, ApplicationEntry]:
         return {} if self._site is None else list_all_entries(self._site)
@@ -147,16 +174,23 @@ class AdminApplications:
 
     async def for_page(self, models: tuple[str, ...] = ("*",)) -> str:
         """The token with which the web UI and logins ask these models. Only this process knows it."""
+        return await self._find_internal(PAGE, (EVERY_MODEL,), () if "*" in models else models)
+
+    async def for_operator(self) -> str:
+        """The token of commands at the admin socket. Its requests count as those without a token do elsewhere."""
+        return await self._find_internal(LOCAL, (), ())
+
+    async def _find_internal(self, name: str, scopes: tuple[str, ...], models: tuple[str, ...]) -> str:
+        key = (name, *models)
         async with self._changing:  # a second request must not use it before the gateway has it
-            if models not in self._page_tokens:
-                if len(self._page_tokens) >= PAGE_TOKENS_MAX:
-                    del self._page_tokens[next(iter(self._page_tokens))]
+            if key not in self._internal_tokens:
+                if len(self._internal_tokens) >= INTERNAL_TOKENS_MAX:
+                    del self._internal_tokens[next(iter(self._internal_tokens))]
                 secret, digest = mint(os.urandom(SECRET_BYTES))
-                token = ApplicationToken(PAGE, digest, (EVERY_MODEL,), 0.0, models=() if "*" in models else models)
-                self._page_tokens[models] = secret, token
+                self._internal_tokens[key] = secret, ApplicationToken(name, digest, scopes, 0.0, models=models)
                 assert self.tell is not None, "set before the admin socket opens"
                 await self.tell()
-            return self._page_tokens[models][0]
+            return self._internal_tokens[key][0]
 
     # --- witnesses ---------------------------------------------------------------------------------
     def keep_revocations_in(self, notes: WitnessRecords) -> None:
@@ -245,12 +279,12 @@ class AdminApplications:
     # --- for status and doctor ---------------------------------------------------------------------
     def check(self) -> Finding:
         """Who may use this site."""
-        listen, valid = self.listen, len(self.valid()) - len(self._page_tokens)
+        listen, valid = self.listen, len(self.valid()) - len(self._internal_tokens)
         where = host_port(listen.http_host, listen.http_port)
         count = f"{valid} valid {'token' if valid == 1 else 'tokens'}"
-        if listen.is_token_required and self._awaits_witnesses:
+        if self.is_token_required and self._awaits_witnesses:
             return Finding("tokens", "not_measured", "they are held back until the witnesses have responded")
-        if listen.is_token_required:
+        if self.is_token_required:
             evidence = f"applications need a token at {where}; there is none: all are refused"
             return Finding("tokens", problem_if(not valid), count if valid else evidence, MAKE_ONE)
         if listen.is_local:
@@ -277,7 +311,11 @@ class AdminApplications:
         async def revoke(request: web.Request) -> web.Response:
             return answer(await self.revoke(_name(await read_object(request, {"name"}))))
 
+        async def for_operator(_: web.Request) -> web.Response:
+            return answer(OperatorToken(token=await self.for_operator()))
+
         return [
+            web.get("/1/applications/operator-token", for_operator),
             PageRoute("admin", web.get("/1/applications/tokens", show)),
             web.post("/1/applications/tokens", create),
             LoginRoute("admin", web.post("/1/applications/revoke", revoke)),

@@ -125,7 +125,11 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
             if download := fetched.get((model.name, model.version)):
                 model.download = download
         return ModelsStatus(
-            models=models, gpus=inference.workers.placer.rows(), http=http, http_certificate=tokens.certificate
+            models=models,
+            gpus=inference.workers.placer.rows(),
+            http=http,
+            http_certificate=tokens.certificate,
+            is_token_required=tokens.is_token_required,
         )
 
     return ModelsFeature(

@@ -29,7 +29,7 @@ def gateway_settings(
         queue_max_s=serving.queue_max_s,
         text_max_s=serving.text_max_s,
         weights=tuple(map(read_share, serving.shares)),
-        is_token_required=listen.is_token_required,
+        is_token_required=listen.http_tokens != "never",  # ``Applications`` may exempt this machine's programs
         server_name=serving.server_name,
         quiet_runs=quiet_runs,
     )

@@ -25,7 +25,7 @@ from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.federation.state.events import Label
 from agent.logic.membership.events import ProbeRequested
 from agent.logic.serving.error_responses import status_of
-from agent.logic.serving.token_authentication import PAGE
+from agent.logic.serving.token_authentication import LOCAL, PAGE
 from agent.logic.site.gateway_view_changes import ViewChanges
 from agent.logic.site.site_events_and_effects import (
     BlobDamaged,
@@ -147,7 +147,7 @@ class GatewayProcess:
         self.view = ViewSender(changes, self._send, spawn, self._post_changed_applications)
         self.workers = Workers(plan, blobs=blobs, to_gateway=self._post, feed=feed, spawn=spawn)
         self.workers.unloads.is_in_use = self._is_in_use
-        self.workers.count_applications = lambda: len({token.name for token in applications()[0]} - {PAGE})
+        self.workers.count_applications = lambda: len({token.name for token in applications()[0]} - {PAGE, LOCAL})
 
     def _is_in_use(self, key: bytes) -> bool:
         demand = () if self.traffic is None else self.traffic.demand
@@ -342,7 +342,7 @@ class GatewayProcess:
     def _post_applications(self) -> bool:
         self._last_call += 1
         self._applications_sent = self._applications()
-        tokens, entries, awaits_witnesses, elsewhere = self._applications_sent
+        tokens, entries, awaits_witnesses, elsewhere, exempts_local = self._applications_sent
         count = max(len(tokens), len(entries), len(elsewhere), 1)
         size = gateway_control_messages.TOKENS_AT_ONCE
         return all(
@@ -354,6 +354,7 @@ class GatewayProcess:
                     entries[at : at + size],
                     awaits_witnesses,
                     elsewhere[at : at + size],
+                    exempts_local,
                 )
             )
             for at in range(0, count, size)

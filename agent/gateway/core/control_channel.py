@@ -320,7 +320,7 @@ class ControlChannel:
                     raise AssertionError(f"the gateway does not handle {type(message).__name__}")
 
     async def _take_tokens(self, message: Applications) -> None:
-        is_required = self._state.limits.is_token_required
+        is_required = self._state.limits.is_token_required and not message.exempts_local
         access, entries = self._tokens.get(message.call) or (TokenAuthenticator(is_required=is_required), {})
         access.add(message.tokens)
         access.add_elsewhere(message.elsewhere)

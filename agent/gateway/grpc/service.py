@@ -199,7 +199,7 @@ class GrpcService:
         self._largest = state.limits.request_bytes_max + FRAME_BYTES
         self._server = grpc.aio.server(
             maximum_concurrent_rpcs=CALLS_MAX,
-            interceptors=(*((_EarlyRefusal(authorizer),) if authorizer.is_token_required else ()), _ReadLimit()),
+            interceptors=(_EarlyRefusal(authorizer), _ReadLimit()),
             options=(
                 ("grpc.max_allowed_incoming_connections", CONNECTIONS_MAX),
                 ("grpc.max_receive_message_length", READ_TIMES_MAX * self._largest),
@@ -398,7 +398,7 @@ class GrpcService:
     ) -> Iterator[tuple[InferenceRequest, RequestOutcome]]:
         """Convert a request, and record the outcome of the block that answers it."""
         needs = RUN_MODEL.needs({"model": request.model_name})
-        application = self._authorizer.admit(_tokens(context), needs, self._host(context), is_inference=True)
+        application = self._authorizer.admit(_tokens(context), needs, self._host(context), headers, is_inference=True)
         begun = monotonic_s()
         measurement = self._inference.recorder.request(request_id, application)
         with measurement as outcome:
@@ -444,7 +444,8 @@ class GrpcService:
             _check_size(request)
             if scope not in (ANYONE, RUN_MODEL):
                 model = getattr(request, "name", "") or getattr(request, "model_name", "")
-                self._authorizer.admit(_tokens(context), scope.needs({"model": model}), self._host(context))
+                needs = scope.needs({"model": model})
+                self._authorizer.admit(_tokens(context), needs, self._host(context), _headers(context))
             with self._connections.asking(context.peer()), self._delaying_shutdown(scope):
                 return await method(request, context)
         except AtollError as error:
@@ -474,7 +475,7 @@ class _EarlyRefusal(grpc.aio.ServerInterceptor):
 
     async def intercept_service(self, continuation: Any, call: Any) -> Any:
         """Return the call's handler, or one that refuses the call without reading its message."""
-        if _SCOPES.get(call.method.rpartition("/")[2], ANYONE) is ANYONE:
+        if not self._authorizer.is_token_required or _SCOPES.get(call.method.rpartition("/")[2], ANYONE) is ANYONE:
             return await continuation(call)
         given = [value for key, value in call.invocation_metadata if key == "authorization"]
         try:

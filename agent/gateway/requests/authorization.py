@@ -10,7 +10,7 @@ logged once a minute at most, never with the token.
 """
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -28,11 +28,13 @@ from agent.logic.serving.error_responses import (
     Unauthenticated,
     site_starting,
 )
-from agent.logic.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, infer
+from agent.logic.serving.token_authentication import LOCAL, MAKE_ONE, READ, REPOSITORY, Application, infer
 
 APPLICATION: web.RequestKey[str] = web.RequestKey("application", str)
 """Name of the calling application; set for every request except health checks."""
 LOG_EVERY_S = 60.0
+PROXY_HEADERS: Final = ("forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip")
+"""A request with one of these has not come from this machine, though its connection has. Lower case, as in gRPC."""
 
 _log = logging.getLogger("gateway.applications")
 
@@ -77,6 +79,18 @@ def _may_know(application: Application, model: str) -> bool:
     return True
 
 
+def is_token_required(state: SiteState) -> bool:
+    """Whether even this machine's programs need a token."""
+    return state.limits.is_token_required if state.access is None else state.access.is_required
+
+
+def _refuse_if_proxied(headers: Container[str]) -> None:
+    for name in PROXY_HEADERS:
+        if name in headers:
+            why = f"the request has come through a proxy, as its header {name} shows"
+            raise Unauthenticated("this site requires a token", why=why, mend=MAKE_ONE, reason="missing")
+
+
 class Authorizer:
     """Admits applications by their tokens."""
 
@@ -90,23 +104,29 @@ class Authorizer:
     @property
     def is_token_required(self) -> bool:
         """Whether requests without a token are refused."""
-        return self._state.limits.is_token_required
+        return is_token_required(self._state)
 
-    def authenticate(self, authorizations: Sequence[str], peer: str | None) -> Application:
-        """Return the application that the ``Authorization`` headers name; ``peer`` is its address, for the log.
+    def authenticate(
+        self, authorizations: Sequence[str], peer: str | None, headers: Container[str] = ()
+    ) -> Application:
+        """Return the application that the ``Authorization`` headers name.
+
+        ``peer`` is its address, for the log. A caller that may serve a request without a token gives its ``headers``.
 
         Raises:
             Unauthenticated: the token is wrong, or missing although one is required.
             TokenOutsideResidency: it is valid only in other jurisdictions.
             Busy: the site is starting and knows no tokens yet.
         """
-        access = self._state.access
+        access, limits = self._state.access, self._state.limits
         if access is None:
-            if authorizations or self.is_token_required:
+            if authorizations or limits.is_token_required:
                 raise site_starting()
             return Application(LOCAL)
         try:
             application = access.authenticate(authorizations, wall_s())
+            if application.scopes is None and limits.is_token_required:
+                _refuse_if_proxied(headers)
         except Unauthenticated as error:
             self._refused(error.reason, error.what, peer)
             raise
@@ -121,6 +141,7 @@ class Authorizer:
         authorizations: Sequence[str],
         wanted: Sequence[str],
         peer: str | None = None,
+        headers: Container[str] = (),
         *,
         is_inference: bool = False,
     ) -> str:
@@ -130,7 +151,7 @@ class Authorizer:
             Unauthenticated, TokenOutsideResidency, Busy: as ``authenticate``.
             ScopeLacking: it has none of them.
         """
-        application = self.authenticate(authorizations, peer)
+        application = self.authenticate(authorizations, peer, headers)
         self._require(application, wanted, peer, is_inference=is_inference)
         return application.name
 
@@ -156,7 +177,7 @@ class Authorizer:
             if len(given) == 1 and given[0].startswith("Bearer hf_") and not self.is_token_required:
                 given = []
             peer = request.remote
-            application = self.authenticate(given, peer)
+            application = self.authenticate(given, peer, request.headers)
             if application.scopes is not None or application.models:
                 self._require(application, scope.needs(request.match_info), peer, is_inference=scope is RUN_MODEL)
             request[APPLICATION] = application.name

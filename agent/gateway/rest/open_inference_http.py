@@ -46,7 +46,7 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_spans import trace_of
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import ForwardDeclined
-from agent.gateway.requests.authorization import APPLICATION, describe_caller
+from agent.gateway.requests.authorization import APPLICATION, describe_caller, is_token_required
 from agent.gateway.requests.bodies import ENCODINGS, BodyReader
 from agent.gateway.requests.headers import (
     REPLAYED_HEADER,
@@ -279,9 +279,9 @@ class Endpoints:
 
     async def model_openapi(self, request: web.Request) -> web.Response:
         """``GET /v2/models/M[/versions/V]/openapi.json``: what ``ask`` takes and gives for this model."""
-        is_token_required = self._state.limits.is_token_required
+        is_required = is_token_required(self._state)
         return await self._signature(
-            request, lambda signature: orjson.dumps(model_document(signature, is_token_required=is_token_required))
+            request, lambda signature: orjson.dumps(model_document(signature, is_token_required=is_required))
         )
 
     async def model_ready(self, request: web.Request) -> web.Response:

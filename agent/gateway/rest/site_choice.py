@@ -102,7 +102,7 @@ def _read_rules(state: SiteState, application: Application, request: web.Request
 
 
 def _authenticate(gateway: Gateway, request: web.Request) -> Application:
-    return gateway.authorizer.authenticate(request.headers.getall(AUTHORIZATION, []), request.remote)
+    return gateway.authorizer.authenticate(request.headers.getall(AUTHORIZATION, []), request.remote, request.headers)
 
 
 def _may_run(application: Application, model: str) -> bool:

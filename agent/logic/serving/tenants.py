@@ -134,7 +134,7 @@ class Tenants:
         self._first = self._first or tenant
         if not self.are_several:
             name = tenant.partition("@")[0].lstrip(CLAIMED + OWN_PROCESS)
-            expected = {*self._token_names, *self.shares} - {name, PAGE}
+            expected = {*self._token_names, *self.shares} - {name, PAGE, LOCAL}
             self.are_several = tenant != self._first or bool(expected)
 
 

@@ -36,9 +36,11 @@ SCOPES_MAX: Final = 64
 """Scopes of one token; an application that needs more models can have ``infer:*``."""
 SECRET_BYTES: Final = 32
 LOCAL: Final = "local"
-"""Application name of requests without a token, where none is required."""
+"""Application name of requests without a token, where none is required, and of the operator's own commands."""
 PAGE: Final = "page"
 """Application name of the web UI."""
+SERVE: Final = "atoll-serve"
+"""Name of the token that ``atoll serve --host`` makes for its user."""
 MAKE_ONE: Final = "the site's operator makes one: atoll app token create NAME --scope infer:MODEL"
 
 _TOKEN = re.compile(r"atoll_[A-Za-z0-9_-]{43}")
@@ -231,6 +233,8 @@ class TokenAuthenticator:
 
 
 def _application_of(token: ApplicationToken) -> Application:
+    if token.name == LOCAL and not (token.scopes or token.is_fleet):  # the operator's; every stored token has scopes
+        return _NO_TOKEN
     valid_in = token.jurisdictions if token.is_fleet else None
     return Application(token.name, frozenset(token.scopes), token.models, valid_in)
 

@@ -39,6 +39,13 @@ class NewToken(ChangedToken):
     """The secret itself, which is told nowhere else."""
 
 
+class OperatorToken(JsonObject):
+    """``GET /1/applications/operator-token``."""
+
+    token: str
+    """For the operator's own requests, until the agent restarts."""
+
+
 class TokenSites(JsonObject):
     """``GET /1/applications/sites``."""
 

@@ -117,6 +117,7 @@ class ModelsStatus(JsonObject):
     """``host:port``."""
     http_certificate: str = ""
     """A path; empty: the port has no TLS."""
+    is_token_required: bool = False
 
 
 class RequestFigures(JsonObject):

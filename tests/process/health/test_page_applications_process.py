@@ -63,7 +63,6 @@ async def test_a_new_user_creates_an_application_with_a_quota_with_the_keyboard(
     await tab_to(browser, "nav a[href='#/applications']")
     await browser.press("Enter")
     await shows(browser, "No applications yet")
-    await shows(browser, "Requests without a token are not limited.")
     await check_both_widths(browser, "applications-none")
 
     await tab_to(browser, "[data-action='Create an application']")
@@ -93,7 +92,8 @@ async def test_a_new_user_creates_an_application_with_a_quota_with_the_keyboard(
     assert await run_copied(python, "Python", tmp_path, ATOLL_TOKEN=token) == "[[2.0,4.0]]\n"
     statuses = [(await run_copied(curl, "curl", tmp_path))[-3:] for _ in range(3)]
     assert statuses == ["200", "200", "429"]
-    assert served.ask() == "[[2.0,4.0]]", "without a token"
+    assert "requires a token" in served.user.shell(f"{served.told['request']} --silent --noproxy '*'")
+    assert "not limited" not in await browser.run("document.body.innerText")
     await shows(browser, "3 of 3, used up")
     await browser.until("!document.querySelector('.tiles').textContent.includes('requests0')")  # without Refresh
     await shows(browser, "As of ")

@@ -118,9 +118,10 @@ def test_all_addresses_of_ipv6_are_said_to_leave_out_ipv4(users):
 def test_one_command_on_each_machine_makes_a_cluster_that_outlasts_restarts(users):
     one, two = users
     assert "start `atoll serve MODEL`" in one.atoll("site", "add", "paris").stderr
-    one.serve(DOUBLE).stop()  # so that it has stored some usage
     first = one.serve(DOUBLE)
     key = answer(one, "app", "token", "create", "shop", "--fleet", "--scope", "infer:double")["token"]
+    first.stop()  # so that it has stored some usage, and prints a request with a token
+    first = one.serve(DOUBLE)
     identity = answer(one, "status")["site"]
     assert "never guessed" in one.atoll("site", "add", "paris", "--jurisdiction", "FR").stderr
     assert "write FR" in one.atoll("site", "add", "paris", "--jurisdiction", "France", *FIRST_TIME).stderr

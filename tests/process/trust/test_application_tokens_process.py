@@ -1,5 +1,6 @@
 """Applications' tokens at the gateway, with NVIDIA's clients, and on the command line."""
 
+import argparse
 import http.client
 import json
 import os
@@ -8,10 +9,12 @@ import ssl
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import grpc
+import httpx
 import numpy as np
 import pytest
 import tritonclient.grpc as triton_grpc
@@ -22,6 +25,7 @@ from daemon_cluster import found as founded
 from serving_site import MAGIKA, ServingSite, found, join, open_site
 from tritonclient.utils import InferenceServerException
 
+from agent.cli.models.gateway_request import endpoint_of, gateway_response
 from agent.logic.serving.token_authentication import mint
 from agent.wire.gateway_control_messages import Applications, ApplicationsTaken, ApplicationToken
 
@@ -364,6 +368,8 @@ def test_from_the_command_line_to_the_door_over_restarts_of_site_and_gateway() -
             request.write_text('{"inputs": [{"name": "x", "shape": [1], "datatype": "FP32"}]}')
             (folder / "token").write_text(token)
             refused = site.cli("infer", "m", "--input", str(request), ok=False)
+            assert "(404 Not Found)" in refused.stderr, "the operator needs no token"
+            refused = site.cli("infer", "m", "--input", str(request), "--url", site.http, ok=False)
             assert "try: give --token-file FILE" in refused.stderr
             given = ("--token-file", str(folder / "token"))
             refused = site.cli("infer", "m", "--input", str(request), *given, ok=False)
@@ -377,6 +383,43 @@ def test_from_the_command_line_to_the_door_over_restarts_of_site_and_gateway() -
             start(site)
             assert status_of(site, "/v2", token)[0] == 401
             assert token not in site.log()
+
+
+@pytest.mark.timeout(120)
+def test_by_default_a_proxy_or_an_application_makes_tokens_required_of_all_but_the_operator() -> None:
+    def statuses(headers: dict[str, str]) -> set[int]:
+        found = set()
+        for path in ("/v2/repository/index", "/v2/models/m/ask", "/v2/repository/models/m/unload", "/v1/embeddings"):
+            body = {"model": "m", "input": "a"} if path.startswith("/v1") else {}
+            found.add(httpx.post(f"http://{site.http}{path}", json=body, headers=headers, trust_env=False).status_code)
+        return found
+
+    def require_refusal_over_grpc(headers: dict[str, str]) -> None:
+        with triton_grpc.InferenceServerClient(f"{site.host}:8001") as client:
+            for call in (partial(client.unload_model, "m"), partial(client.infer, "m", [])):
+                with pytest.raises(InferenceServerException, match="requires a token"):
+                    call(headers=headers)
+
+    with scratch() as folder, running(site := founded(folder, "berlin")):
+        site.configure("[discovery]\nmdns = false", 'http_tokens = "auto"')
+        start(site)
+        assert 401 not in statuses({})
+        assert statuses({"X-Forwarded-For": "203.0.113.7"}) == {401}
+        require_refusal_over_grpc({"x-forwarded-for": "203.0.113.7"})
+
+        caller = argparse.Namespace(
+            config=site.config, socket=None, url=None, token_file=None, residency=(), timeout=60
+        )
+        endpoint = endpoint_of(caller)  # as during a long call of the Python client
+        site.cli("app", "token", "create", "shop", "--scope", "infer:m")
+        assert statuses({}) == {401}
+        require_refusal_over_grpc({})
+        for _ in range(2):
+            with gateway_response(caller, "/v2", None, {}, endpoint) as (response, _):
+                assert response.status == 200
+            site.stop()
+            start(site)
+        assert statuses({}) == {401}
 
 
 def serve_over_tls(site: Daemon, ask: Callable[[], Any]) -> None:

@@ -393,6 +393,11 @@ def test_others_are_let_in(systems):
     public = re.findall(r"\b[0-9a-f]{64}\b", told)[0]
     berlin.type(MANUAL.step("atoll admin add", PUBLIC=public), {"assphrase": SECRET})
     berlin.type(MANUAL.step("atoll app token create", NAME="camera", MODEL="at-berlin"))
+    assert not serves(berlin, "at-berlin"), "from now on, requests need a token"
+    config = berlin.root / "etc/atoll/atoll.toml"
+    config.write_text(config.read_text().replace('#http_tokens = "auto"', 'http_tokens = "never"'))
+    berlin.run("atoll", "reload")
+    wait_for(lambda: serves(berlin, "at-berlin"), 20, "the other tests need none")
 
 
 def test_teams_get_their_keys(systems):

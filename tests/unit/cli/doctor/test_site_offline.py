@@ -180,7 +180,7 @@ def test_who_may_use_the_site_is_told_with_what_it_costs(settings: SiteSettings,
         return look(replace(settings, listen=listen), is_running=True)["applications"]
 
     here = "at 127.0.0.1:8000"
-    assert found().evidence == f"programs of this machine, without a token, {here}"
+    assert found().evidence == f"programs of this machine, without a token until there are applications, {here}"
     strict = found(http_tokens="always")
     assert (strict.evidence, strict.mend) == (f"programs of this machine, with a token, {here}", "")
     assert found(http_host="0.0.0.0").evidence == "whoever has a token, at 0.0.0.0:8000"

@@ -22,6 +22,8 @@ def test_ports_that_are_switched_off_shares_and_kept_sockets_survive_the_channel
 
 
 def test_a_public_url_is_an_accepted_name_and_requires_tokens_on_loopback_too() -> None:
-    sent = gateway_settings(SiteSettings(listen=ListenSection(public_url="https://berlin.example:444")), "", {})
+    listen = ListenSection(public_url="https://berlin.example:444")
+    sent = gateway_settings(SiteSettings(listen=listen), "", {})
     assert sent.http_names == ("berlin.example",)
     assert sent.limits.is_token_required
+    assert listen.is_token_required

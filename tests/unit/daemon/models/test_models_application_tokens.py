@@ -125,7 +125,7 @@ async def test_tokens_of_the_fleet_hold_as_the_catalog_says(store: Store) -> Non
     assert judge.authenticate([f"Bearer {token}"], 0.0).name == "till"
     assert say(replace(scope, expires_at_s=5), 2000) == ["ended"]
     assert say(replace(scope, jurisdictions=("FR",)), 3000) == ["elsewhere"]
-    valid, _, _, elsewhere = admin.list_admitted()
+    valid, _, _, elsewhere, _ = admin.list_admitted()
     assert (valid, [(token.hash, token.scopes) for token in elsewhere]) == ((), [(digest, ())])
     say(replace(scope, jurisdictions=("FR",), is_active=False), 3500)
     assert admin.list_admitted()[3] == (), "a revoked token is unknown everywhere"
@@ -140,3 +140,36 @@ async def test_tokens_of_the_fleet_hold_as_the_catalog_says(store: Store) -> Non
     assert admin.valid()[0].models == ("scan",)
     assert say(replace(entry, is_active=False), 7000) == ["revoked", "suspended"]
     assert admin.valid() == ()
+
+
+async def test_tokens_are_required_from_the_first_one_on_even_if_it_is_revoked(store: Store) -> None:
+    admin = await admin_of(store)
+    await admin.for_page()
+    await admin.for_operator()
+    await admin.create("atoll-serve", ("infer:*",), 0.0)
+    assert (admin.is_token_required, admin.list_admitted()[-1]) == (False, True)
+    await admin.create("shop", ("infer:m",), 0.0)
+    assert (admin.is_token_required, admin.list_admitted()[-1]) == (True, False)
+    await admin.revoke("shop")
+    assert (await admin_of(store)).is_token_required
+    assert not (await admin_of(store, ListenSection(http_tokens="never"))).is_token_required
+
+
+@pytest.mark.parametrize(
+    "body",
+    [ApplicationEntry("application", "shop", is_active=False), Scope("scope", "till", (), ("read",), 0, ("FR",))],
+)
+async def test_an_application_anywhere_in_the_cluster_makes_tokens_required(store: Store, body) -> None:
+    site = SimpleNamespace(catalog=Catalog(), removed_keys=SimpleNamespace(orphans=Orphans()))
+    admin = await AdminApplications.open(store, LOCAL, cast("Site", site))
+    assert not admin.is_token_required
+    site.catalog.merge(Document(Stamp(1, 0), bytes(32), BODIES.pack(body), bytes(64)), body)
+    assert admin.is_token_required
+
+
+async def test_the_operators_token_counts_as_local_until_a_restart(store: Store) -> None:
+    admin = await admin_of(store, OPEN)
+    token = await admin.for_operator()
+    application = TokenAuthenticator(is_required=True, tokens=admin.valid()).authenticate([f"Bearer {token}"], 0.0)
+    assert (application.name, application.scopes, admin.tokens()) == ("local", None, [])
+    assert (await admin_of(store)).valid() == ()

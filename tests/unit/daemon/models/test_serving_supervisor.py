@@ -90,7 +90,7 @@ class Rig:
             once_keys=self.once_keys,
             connections=GatewayConnections(None, None),
             changes=self.changes,
-            applications=lambda: (self.tokens, (), False, ()),
+            applications=lambda: (self.tokens, (), False, (), False),
             feed=self.events.append,
             spawn=self._spawn,
         )

@@ -5,6 +5,7 @@ from contextvars import copy_context
 from typing import Any
 
 import pytest
+from multidict import CIMultiDict
 
 from agent.foundation.errors import Busy, NotFound
 from agent.gateway.core.shared_state import SiteState
@@ -137,3 +138,16 @@ def test_a_token_for_other_jurisdictions_is_refused_with_that_reason_until_it_ex
         Authorizer(site).authenticate([f"Bearer {expired}"], None)
     assert site.metrics.turned_away == {"residency": 1, "expired": 1}
     assert [token.name for token in site.access.list_tokens()] == ["shop"]
+
+
+@pytest.mark.parametrize("header", ["Forwarded", "X-Forwarded-For", "X-Real-IP", "Via"])
+def test_a_request_through_a_proxy_needs_a_token_where_local_ones_need_none(header: str) -> None:
+    headers, site = CIMultiDict({header: "203.0.113.7"}), state(is_required=False)
+    assert Authorizer(site).authenticate([], None, headers).name == "local", 'http_tokens = "never"'
+    site.set_limits(GatewayLimits(is_token_required=True))
+    authorizer = Authorizer(site)
+    assert authorizer.authenticate([], None, CIMultiDict()).name == "local"
+    assert authorizer.authenticate(GIVEN, None, headers).name == "shop"
+    for given in ([], ["Basic eDp5"]):
+        with pytest.raises(Unauthenticated, match="through a proxy"):
+            authorizer.authenticate(given, None, headers)

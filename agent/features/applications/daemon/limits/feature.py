@@ -33,7 +33,7 @@ def wire_limits(core: Core) -> Feature:
     async def list_applications(_: web.Request) -> web.Response:
         tokens = core.get_feature(ModelsFeature).applications
         rows = list_rows(list_all_entries(core.site), tokens.tokens())
-        return answer(ApplicationList(applications=rows, is_token_required=tokens.listen.is_token_required))
+        return answer(ApplicationList(applications=rows, is_token_required=tokens.is_token_required))
 
     async def resume() -> None:
         await exchange.last.load()

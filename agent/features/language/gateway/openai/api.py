@@ -120,7 +120,7 @@ class OpenAiApi:
             tokens = [key for key in given if key.startswith(TOKEN_START)]
             if tokens or not self._authorizer.is_token_required:
                 given = tokens
-            application = self._authorizer.authenticate(given, request.remote)
+            application = self._authorizer.authenticate(given, request.remote, request.headers)
             request[APPLICATION] = application.name
             token = "" if application.scopes is None else given[0].split()[-1]
             if application.name in self._state.applications:  # its conversations outlive the change of a token

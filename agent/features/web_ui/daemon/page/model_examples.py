@@ -13,7 +13,6 @@ Showing them runs no model: that may cost money or have effects, and would count
 
 import asyncio
 import io
-from collections.abc import Awaitable, Callable
 from pathlib import PurePath
 
 import aiohttp
@@ -25,6 +24,7 @@ from agent.config.field_validators import is_loopback
 from agent.config.sections.network import ListenSection
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.core.listen_checks import host_port
+from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.gateway_proxy import Gateway, no_answer
 from agent.features.web_ui.daemon.page.model_playground import OK, fetch_metadata, model_path
 from agent.features.web_ui.logic.model_answers import ModelExample, ModelExamples, TestedExample
@@ -60,13 +60,11 @@ def find_client_url(listen: ListenSection, browser_host: str) -> tuple[str, bool
     return f"{scheme}://{host_port(host, listen.http_port)}", is_loopback(host)
 
 
-def routes(
-    gateway: Gateway, token: Callable[[], Awaitable[str]], find_listen: Callable[[], ListenSection]
-) -> list[web.RouteDef]:
+def routes(gateway: Gateway, applications: AdminApplications) -> list[web.RouteDef]:
     """Routes of this module, for admins."""
 
     async def authorization() -> dict[str, str]:
-        return {"Authorization": f"Bearer {await token()}"}
+        return {"Authorization": f"Bearer {await applications.for_page()}"}
 
     async def find(request: web.Request) -> tuple[Signature, list[ExampleRequest]]:
         metadata = await fetch_metadata(gateway, model_path(request), await authorization())
@@ -74,7 +72,7 @@ def routes(
         return signature, await asyncio.to_thread(example_requests, signature)  # it draws pictures and sounds
 
     async def show(request: web.Request) -> web.Response:
-        return answer(_describe(*await find(request), find_listen(), request))
+        return answer(_describe(*await find(request), applications, request))
 
     async def test(request: web.Request) -> web.Response:
         order = (await read_object(request, ("order",))).get("order")
@@ -101,10 +99,10 @@ def routes(
 
 
 def _describe(
-    signature: Signature, requests: list[ExampleRequest], listen: ListenSection, asked: web.Request
+    signature: Signature, requests: list[ExampleRequest], applications: AdminApplications, asked: web.Request
 ) -> ModelExamples:
-    url, is_local = find_client_url(listen, asked.query.get("host", ""))
-    needs_token = listen.is_token_required or bool(asked.query.get("token"))
+    url, is_local = find_client_url(applications.listen, asked.query.get("host", ""))
+    needs_token = applications.is_token_required or bool(asked.query.get("token"))
     examples = [
         ModelExample(
             title=_TITLES.get(request.path, ""),

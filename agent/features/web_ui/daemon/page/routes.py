@@ -51,7 +51,7 @@ def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: Mod
         *traffic.routes(),
         *models.routes(PageModels(site, serving.admin, AdminRollouts(site), serving.requests)),
         *model_playground.routes(gateway, applications.for_page),
-        *model_examples.routes(gateway, applications.for_page, lambda: applications.listen),
+        *model_examples.routes(gateway, applications),
         *training.routes(jobs.jobs.job, site.catalog, jobs.results),
         *flows.routes(audit.egress, site.identity.claims.cluster, site.identity.claims.name),
     ]

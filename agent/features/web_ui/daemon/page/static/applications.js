@@ -28,8 +28,8 @@ function notices(site) {
     "p",
     { class: "message warning tokenless", hidden: true },
     element("strong", {}, "Requests without a token are not limited."),
-    " This site takes them, and no application's models, limits or quotas apply to them. To require a token, set ",
-    element("code", {}, 'http_tokens = "always"'),
+    " This site takes them, and no application's models, limits or quotas apply to them. To require a token, remove ",
+    element("code", {}, 'http_tokens = "never"'),
     " under ",
     element("code", {}, "[listen]"),
     " in ",
@@ -40,7 +40,7 @@ function notices(site) {
   return {
     element: [open, advice && element("p", { class: "hint advice" }, advice)].filter(Boolean),
     /** @param {Api.ApplicationList} answer */
-    update: (answer) => (open.hidden = answer.is_token_required),
+    update: (answer) => (open.hidden = answer.is_token_required || !answer.applications.length),
   };
 }
 
