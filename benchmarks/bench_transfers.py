@@ -72,7 +72,9 @@ def _two_sites(megabits_per_s: int = 0, round_trip_s: float = 0.0) -> Iterator[t
         if megabits_per_s:
             far.limit(megabits_per_s)
         hub = net.site("hub", near).found()
-        tower = net.site("tower", far, listen='http_host = "0.0.0.0"\nhttp_tokens = "never"').join(hub)
+        tower = net.site("tower", far, listen='http_host = "0.0.0.0"\nhttp_tokens = "never"\nplain_http = true').join(
+            hub
+        )
         wait_for(lambda: len(hub.alive()) == len(tower.alive()) == 2, 60, "they meet", [hub, tower])
         yield hub, tower
 

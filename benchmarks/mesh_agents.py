@@ -229,7 +229,7 @@ class Atoll(Agent):
         path = self.folder / "atoll.toml"
         path.write_text(
             f'[site]\nstate_dir = "{self.folder}"\n\n'
-            f'[listen]\nhttp_host = "{self.ip}"\nmesh_host = "{self.ip}"\n\n'
+            f'[listen]\nhttp_host = "{self.ip}"\nmesh_host = "{self.ip}"\nplain_http = true\n\n'
             f"[discovery]\nmdns = {'true' if self.mdns else 'false'}\n"
         )
         return path

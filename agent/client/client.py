@@ -48,6 +48,7 @@ class Client:
         context: the name of a login, instead of a site on this machine.
         url: the HTTP endpoint of a site on any machine, which suffices to ask models and read events.
         token: an application's token, if that endpoint requires one.
+        plain_http: send the token to other machines even without ``https://``, and so unencrypted.
         nearest_of: other sites that may get the token and the data: URLs, hosts, ``*.DOMAIN``, networks, or ``*``.
             ``ask`` then uses the nearest of those that the fleet lists, and another one if that fails.
             A host or domain may have a ``:PORT``.
@@ -64,6 +65,7 @@ class Client:
         context: str | None = None,
         url: str | None = None,
         token: str | None = None,
+        plain_http: bool = False,
         nearest_of: str | Iterable[str] = (),
         key: File | None = None,
         timeout_s: float = 120.0,
@@ -73,7 +75,8 @@ class Client:
             raise UsageError("the first argument is a site's settings file", mend="write Client(url=...)")
         if not nearest_of and nearest_of not in ((), None):
             warn("atoll: nearest_of is empty, so no other site can take over")
-        self._failover = Failover(TrustedHosts(url, nearest_of), token, timeout_s) if nearest_of else None
+        hosts = TrustedHosts(url, nearest_of, allows_plain_http=plain_http or not token) if nearest_of else None
+        self._failover = None if hosts is None else Failover(hosts, token, timeout_s)
         self._site = argparse.Namespace(
             config=_absolute(config),
             socket=_absolute(socket),
@@ -81,6 +84,7 @@ class Client:
             url=url,
             token=token,
             token_file=None,
+            plain_http=plain_http,
             residency=(),
             timeout=timeout_s,
             tolerates_settings_errors=True,

@@ -315,6 +315,12 @@ def is_loopback(host: str) -> bool:
         return host.lower().rstrip(".") == "localhost"
 
 
+def is_plain_beyond_loopback(url: str) -> bool:
+    """Whether requests to a valid URL leave this machine without TLS."""
+    parts = urlsplit(url)
+    return parts.scheme != "https" and not is_loopback(parts.hostname or "")
+
+
 def split_host_port(text: str) -> tuple[str, int] | None:
     """``(host, port)`` of ``host:port`` or ``[IPv6]:port``; None if it is neither."""
     host, colon, port = text.rpartition(":")

@@ -138,6 +138,7 @@ class UpstreamSettings(Struct):
     """Passed on to each server at once."""
     more_urls: tuple[str, ...] = live(default=())
     timeouts: ServerTimeouts = live(default=DEFAULT_TIMEOUTS)
+    allows_plain_http: bool = live(default=False)
 
 
 class EngineSettings(Struct):

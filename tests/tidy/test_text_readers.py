@@ -75,6 +75,7 @@ MACHINES = {
     "cli/shared/login_connection.py": {"_tls_context"},
     "cli/serve/fingerprint.py": {"_describe_file", "_with_companions"},
     "cli/serve/local_site.py": {"LocalSite._failure"},
+    "cli/serve/self_signed_certificate.py": {"_keep_key", "keep_certificate", "read_pin"},
     "cli/serve/site_settings.py": {"read_config"},
     "drivers/database/store_checks.py": {"check_header"},
     "features/applications/daemon/usage_stores.py": {"Usage.open_copy"},

@@ -18,6 +18,7 @@ from agent.cli.doctor.state_files import find_damage
 from agent.cli.doctor.training_sandbox import compilers_finding, processes_finding
 from agent.cli.doctor.upstream_check import UpstreamCheck
 from agent.cli.shared.output import size
+from agent.config.encryption import find_unencrypted
 from agent.config.settings import SiteSettings
 from agent.drivers.network.gateway_certificate import SERVED_DAYS_MIN, ServedCertificate
 from agent.drivers.system.clock import wall
@@ -209,6 +210,8 @@ def _applications(settings: SiteSettings) -> Finding:
     """Who can use the applications' ports. Only the agent knows whether any tokens exist."""
     listen = settings.listen
     where = f"{listen.http_host}:{listen.http_port}"
+    if (refusal := find_unencrypted(settings)) is not None:
+        return problem(f"{refusal.what}: {refusal.why}", refusal.mend)
     who = "whoever has a token" if listen.is_token_required else "whoever reaches it"
     if listen.is_local:
         needs = {"always": "with a token", "auto": "without a token until there are applications"}
@@ -230,8 +233,8 @@ def _applications(settings: SiteSettings) -> Finding:
         who += f", over TLS with a certificate that expires in {left.days} days"
         if left.days < SERVED_DAYS_MIN:
             mends.append(f"renew {listen.http_certificate}: the agent reloads it when it changes")
-    elif not (listen.is_local or listen.is_behind_tls_proxy):
-        mends.append("set [listen] http_certificate: tokens and data are sent unencrypted")
+    elif listen.plain_http and not listen.is_local:
+        who += ", unencrypted as plain_http allows"
     return fine(f"{who}, at {where}", "; ".join(mends))
 
 

@@ -15,6 +15,7 @@ from urllib.parse import quote
 from agent.cli.shared.client import AdminClient, error_from, read_body
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.text_files import read_line, unreadable
+from agent.config.field_validators import is_loopback
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.text_file_encoding import plain_pem
 from agent.logic.serving.error_responses import TooLarge
@@ -199,6 +200,8 @@ def endpoint_of(args: argparse.Namespace) -> Endpoint:
         address = rest.rstrip("/") if is_url else args.url
         if is_url and not re.search(r"/|:[^]]*$", address):  # a URL may leave out its usual port
             address += ":443" if context else ":80"
+        if context is None and (args.token_file or vars(args).get("token")) and not args.plain_http:
+            _require_loopback(address)
         return Gateway(address, context)
     client: AdminClient = args.find_admin() if "find_admin" in args else admin_client(args)  # of ``agent.client``
     if client.is_login:
@@ -220,6 +223,15 @@ def endpoint_of(args: argparse.Namespace) -> Endpoint:
     except OSError as error:
         raise unreadable(shown, error) from None
     return gateway
+
+
+def _require_loopback(address: str) -> None:
+    host = address.rpartition(":")[0]
+    if host and not is_loopback(_WILDCARDS.get(host, host).strip("[]")):
+        raise UsageError(
+            f"the token would go to {address} unencrypted",
+            mend="use https://; or give --plain-http, or plain_http=True in Python, if you trust the network",
+        )
 
 
 def _token(source: Path) -> str:

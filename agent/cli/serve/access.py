@@ -7,7 +7,7 @@ prints the same one.
 import argparse
 import hashlib
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from agent.cli.models.gateway_request import Endpoint, endpoint_of
 from agent.cli.serve.local_site import LocalSite
@@ -43,6 +43,10 @@ class Access:
     """The token of earlier starts works no more."""
     is_local: bool
     """Only programs of this machine can connect."""
+    certificate: str = ""
+    """The file that clients must trust, if the certificate is self-signed."""
+    pin: str = ""
+    """The hash of its key, for curl."""
 
 
 def open_access(site: LocalSite) -> Access:
@@ -61,7 +65,12 @@ def open_access(site: LocalSite) -> Access:
         note(f"atoll: at {_ALL_IPV6}, HTTP answers only over IPv6; for IPv4, give --host {_ALL_IPV4}")
     endpoint = endpoint_of(argparse.Namespace(config=site.folder.config, socket=None, url=None))
     url = f"{'https' if status.http_certificate else 'http'}://{address}"
-    return Access(endpoint, url, token, replaces_token, listen.is_local)
+    access = Access(endpoint, url, token, replaces_token, listen.is_local)
+    if status.http_certificate != str(site.folder.http_certificate):
+        return access
+    from agent.cli.serve.self_signed_certificate import read_pin  # noqa: PLC0415 - it would delay every start
+
+    return replace(access, certificate=status.http_certificate, pin=read_pin(site.folder))
 
 
 def page_link(site: LocalSite) -> str:

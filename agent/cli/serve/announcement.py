@@ -45,10 +45,11 @@ def print_site(site: LocalSite, access: Access, *, can_add_sites: bool) -> None:
         if access.replaces_token:
             print("           it is new, and the former one works no more")
         print(f"           every request needs it as its API key; {folder.token} keeps it for the next start")
-        if access.url.startswith("http:") and not access.is_local:
-            print("           HTTP is not encrypted: in a network that you do not trust, set [listen] http_certificate")
     elif not access.is_local:
         print('WARNING    anybody who reaches this port can use it, because of [listen] http_tokens = "never"')
+    if access.certificate:
+        print(f"TLS        the certificate is self-signed. Give other clients a copy of {access.certificate},")
+        print("           in Python as SSL_CERT_FILE; or use --plain-http in a network that you trust")
     if link := find_page_link(site):
         print(f"web UI     {link}")
         print(f"           the link works once; `atoll ui{option}` prints another")

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 WRONG_USAGE = 2
 _NOT_FOR_THE_PUSH = {
     *("config", "socket", "context", "json", "arguments", "verb", "run"),  # of every command
-    *("file", "name", "host", "port", "refresh", "timeout", "chat", "join", "yes"),
+    *("file", "name", "host", "port", "plain_http", "refresh", "timeout", "chat", "join", "yes"),
 }
 """Listed this way round, because a second start does not import the formats, which declare the push's options."""
 
@@ -48,7 +48,8 @@ def serve(args: argparse.Namespace) -> int:
         args.file = resolve_source(args.file)
     name = args.name or default_name(args.file, is_upstream=args.upstream is not None)
     push = partial(_push, args.file, name)
-    choices = {"host": args.host, "port": args.port, "refresh": args.refresh, "timeout_s": args.timeout}
+    choices = {"host": args.host, "port": args.port, "plain_http": args.plain_http}
+    choices |= {"refresh": args.refresh, "timeout_s": args.timeout}
     start = partial(start_serving, args.file, name, select_push_options(args), push, **choices)
     served = with_missing_packages(start, has_consent=args.yes)
     try:
@@ -119,6 +120,7 @@ def _announce(args: argparse.Namespace, served: "ServedModel") -> None:
                 "version": served.version,
                 "url": served.url,
                 "token": served.access.token or None,
+                "certificate": served.access.certificate or None,
                 "request": example.command,
                 "request_problem": example.problem,
                 "ui": announcement.find_page_link(served.site),

@@ -96,6 +96,8 @@ def _request(
 def _curl(access: Access, request: ExampleRequest, signature: Signature, folder: Path) -> str:
     _save_files(request, signature, folder)
     command = write_curl(access.url, request, signature, folder)
+    if access.pin:  # curl then checks the key in place of a chain, and other machines need no file
+        command += f" --insecure --pinnedpubkey {access.pin}"
     return f"{command} -H {shlex.quote(f'Authorization: Bearer {access.token}')}" if access.token else command
 
 

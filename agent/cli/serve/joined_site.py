@@ -58,7 +58,7 @@ EXAMPLES_MAX = 3
 def serve_joined(args: argparse.Namespace) -> int:
     """Join unless that is done, and serve the cluster's models until Ctrl-C, SIGTERM or ``atoll stop``."""
     folder, token = _find_folder(args.join)
-    address = HttpAddress(args.host, args.port)
+    address = HttpAddress(args.host, args.port, args.plain_http)
     is_new = not folder.path.exists()
     try:
         site = LocalSite(folder, HOLD, address, partial(_admit, folder, token, address))
@@ -190,6 +190,7 @@ def _announce(site: LocalSite, status: Status, *, as_json: bool) -> None:
             for model in status.models
         ]
         facts = {"site": status.name, "url": access.url, "token": access.token or None, "models": models}
+        facts["certificate"] = access.certificate or None
         print_json(facts | {"ui": announcement.find_page_link(site), "config": str(site.folder.config)})
     else:
         print(f"{clean(status.name)} ({clean(status.jurisdiction)}) is ready at {access.url}")

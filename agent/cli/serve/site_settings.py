@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 from agent.cli.shared.local_site_folder import LocalSiteFolder
@@ -38,6 +39,7 @@ class HttpAddress:
 
     host: str | None = None
     port: int | None = None
+    allows_plain_http: bool = False
 
 
 def write_config(folder: LocalSiteFolder, address: HttpAddress) -> list[Path]:
@@ -65,6 +67,7 @@ def write_config(folder: LocalSiteFolder, address: HttpAddress) -> list[Path]:
             "discovery": {"mdns": False},
         }
     sections = merge(sections, own, {"listen": {"http_host": host, "http_port": http_port}})
+    _protect(folder, sections["listen"], allows_plain_http=address.allows_plain_http)
     sections["site"]["state_dir"] = folder.state
     runtime_dir = Path(sections["site"].setdefault("runtime_dir", folder.state / StateFolder.RUNTIME))
     temporary = []
@@ -73,6 +76,20 @@ def write_config(folder: LocalSiteFolder, address: HttpAddress) -> list[Path]:
         sections["site"]["runtime_dir"] = temporary[0]
     replace_config(folder, sections)
     return temporary
+
+
+def _protect(folder: LocalSiteFolder, listen: dict[str, Any], *, allows_plain_http: bool) -> None:
+    """Give a site beyond loopback a certificate, unless its user has one or wants none."""
+    from agent.config.field_validators import is_loopback  # noqa: PLC0415 - not needed if the site runs already
+
+    if allows_plain_http:
+        listen["plain_http"] = True
+    if is_loopback(listen["http_host"]) or listen.get("plain_http") or "http_certificate" in listen:
+        return
+    from agent.cli.serve.self_signed_certificate import keep_certificate  # noqa: PLC0415 - it would delay every start
+
+    keep_certificate(folder, listen["http_host"], listen.get("http_names", ()))
+    listen.update(http_certificate=folder.http_certificate, http_key=folder.http_key)
 
 
 def read_config(folder: LocalSiteFolder) -> Sections:

@@ -34,6 +34,7 @@ def start_serving(
     *,
     port: int | None,
     host: str | None = None,
+    plain_http: bool = False,
     refresh: bool,
     timeout_s: float | None,
     replaces_own: bool = False,
@@ -47,6 +48,7 @@ def start_serving(
         push: called unless an earlier start has pushed the same.
         port: for HTTP; None takes a free one.
         host: for HTTP and gRPC; None takes that of the settings, or loopback.
+        plain_http: listen beyond loopback without TLS.
         refresh: push in any case.
         timeout_s: for loading the model; None: as long as it makes progress.
         replaces_own: the caller itself serves a model of this name. Anybody else's is never replaced.
@@ -58,7 +60,7 @@ def start_serving(
     from agent.cli.serve.site_settings import HttpAddress  # noqa: PLC0415 - the same
 
     warn_of_separate_site()
-    site = LocalSite(own_local_site(), name, HttpAddress(host, port))
+    site = LocalSite(own_local_site(), name, HttpAddress(host, port, plain_http))
     try:
         from agent.cli.serve.served_model import ServedModel  # noqa: PLC0415 - it takes half a second
 

@@ -9,7 +9,10 @@ from agent.cli.shared.local_site_folder import LocalSiteFolder
 from agent.cli.shared.local_site_settings import Sections, merge, read_lasting_settings, replace_config
 
 CHOSEN_AT_START: Final = {
-    "listen": ("grpc_port", "metrics_port", "mesh_host", "mesh_port", "data_port"),
+    "listen": (
+        *("grpc_port", "metrics_port", "mesh_host", "mesh_port", "data_port"),
+        *("http_certificate", "http_key", "plain_http"),
+    ),
     "discovery": ("mdns",),
 }
 """These keep their values unless the user names others. Their defaults would open the site to the network."""

@@ -21,6 +21,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import config_option, config_path
 from agent.cli.shared.local_site_settings import Sections
 from agent.cli.site.packaged_service import is_packaged, start_service
+from agent.config.encryption import find_unencrypted
 from agent.config.initial_config_file import as_lines, render, with_values
 from agent.config.read import load, parse
 from agent.config.sections.network import ListenSection
@@ -89,7 +90,7 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
     """Check that a site can be created here: every place can be written, has room, and the ports are free.
 
     Returns:
-        What must be set before the first start: ports that are taken, where no file names others yet.
+        What must be set before the first start: ports that are taken, where no file names others yet, and encryption.
 
     Raises:
         ConfigError: naming the first thing that is in the way, before anything was made.
@@ -112,7 +113,10 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
         raise ConfigError(
             "the site could not listen at its ports", why="\n".join(troubles), mend=f"{port_conflicts.MEND} of {config}"
         )
-    return [f"{trouble}: set another in [listen] of {config}" for trouble in troubles]
+    notes = [f"{trouble}: set another in [listen] of {config}" for trouble in troubles]
+    if (refusal := find_unencrypted(settings)) is not None:
+        notes.append(f"{refusal.why}: {refusal.mend}")
+    return notes
 
 
 def require_stopped(settings: SiteSettings) -> None:

@@ -5,6 +5,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from urllib.parse import urlsplit
 
 from agent.client.progress import warn
+from agent.config.field_validators import is_plain_beyond_loopback
 from agent.foundation.errors import UsageError
 from agent.foundation.public_urls import host_of_public_url
 
@@ -15,11 +16,15 @@ SEEDS_MAX = 16
 class TrustedHosts:
     """The arguments ``url`` and ``nearest_of`` of a client."""
 
-    def __init__(self, url: str | None, nearest_of: object) -> None:
-        """Raise ``UsageError`` for an entry that is no URL, host, ``*.DOMAIN``, network or ``*``."""
+    def __init__(self, url: str | None, nearest_of: object, *, allows_plain_http: bool = True) -> None:
+        """Raise ``UsageError`` for an entry that is no URL, host, ``*.DOMAIN``, network or ``*``.
+
+        ``allows_plain_http``: also to other machines, unless ``url`` has TLS.
+        """
         if url is None:
             raise UsageError("nearest_of needs a site to begin with", mend="give url= too")
         self._needs_tls = url.startswith("https://")
+        self._allows_plain_http = allows_plain_http
         self._has_warned = False
         self._names: list[tuple[str, int | None]] = []
         """Hosts and patterns, each with its port if only that one is allowed."""
@@ -53,6 +58,8 @@ class TrustedHosts:
         host = host_of_public_url(url)
         if host is None or (self._needs_tls and not url.startswith("https://")):
             return False
+        if is_plain_beyond_loopback(url) and not self._allows_plain_http:
+            return False
         port = urlsplit(url).port or (443 if url.startswith("https://") else 80)
         names = [name for name, only_port in self._names if only_port in (None, port)]
         if url in self.seeds[1:] or "*" in names or host in names:
@@ -72,6 +79,9 @@ class TrustedHosts:
             )
         if self._needs_tls and not url.startswith("https://"):
             raise UsageError(f"{url} would get the token unencrypted", why="url has TLS", mend="use https:// for all")
+        if is_plain_beyond_loopback(url) and not self._allows_plain_http:
+            mend = "use https://; or give plain_http=True, if you trust the network"
+            raise UsageError(f"{url} would get the token unencrypted", mend=mend)
         if len(self.seeds) >= SEEDS_MAX:
             raise UsageError(f"there are more than {SEEDS_MAX} URLs", mend="name further sites by their hosts only")
         self.seeds.append(url.rstrip("/"))

@@ -34,7 +34,7 @@ class ListenSection(Struct):
 
     http_host: Annotated[str, host_name] = setting("127.0.0.1", DELEGATED)
     """Address for applications (Open Inference Protocol). If it is not loopback, they need tokens (`http_tokens`),
-    which are sent unencrypted unless `http_certificate` is set."""
+    and the site starts only with `http_certificate` or `plain_http`."""
 
     http_tokens: Literal["auto", "always", "never"] = setting(
         "auto", DELEGATED, is_live=True, stricter=later_in("never", "auto", "always"), harmless=("always",)
@@ -93,15 +93,15 @@ class ListenSection(Struct):
     cloud, or behind a forwarded port. For example `["hub.example.org"]` or `["203.0.113.7:443", "[2001:db8::7]:7411"]`;
     without a port, `mesh_port`. Others look a name up at every attempt, so its address may change."""
 
+    plain_http: bool = setting(False, DELEGATED)
+    """Allow tokens and data to cross a network unencrypted: at an `http_host` beyond loopback without
+    `http_certificate`, or at a `public_url` or `page.url` with `http://`. For a network that is protected otherwise, as
+    by a VPN or a service mesh."""
+
     @property
     def is_local(self) -> bool:
         """Whether only programs of this machine can be applications."""
         return is_loopback(self.http_host) and self.public_url is None  # a proxy may connect over loopback
-
-    @property
-    def is_behind_tls_proxy(self) -> bool:
-        """Whether applications reach it only through a proxy on this machine that ends TLS."""
-        return is_loopback(self.http_host) and (self.public_url or "").startswith("https://")
 
     @property
     def is_token_required(self) -> bool:

@@ -284,6 +284,9 @@ class UpstreamSection(Struct):
     """Further servers, such as `["http://10.0.0.12:8080/v1"]`. The other keys apply to each of them. A request goes to
     the least busy server that has its model."""
 
+    plain_http: bool = setting(False, DELEGATED)
+    """Send the API key to another machine although `url` has no `https://`, and so unencrypted."""
+
     timeouts: TimeoutsSection = section(TimeoutsSection)
 
 

@@ -3,6 +3,7 @@
 import socket
 
 from agent.config.announced_addresses import Location, plan_addresses
+from agent.config.encryption import require_encryption
 from agent.config.settings import SiteSettings
 from agent.daemon.core import listen_checks, persistent_listeners
 from agent.drivers.system.systemd import Notifier
@@ -39,6 +40,7 @@ class Addresses:
         self.kept = persistent_listeners.taken_over(settings.listen)
         self.is_restart = bool(self.kept)
         self.may_clients_wait = notifier.is_active or self.is_restart
+        require_encryption(settings)
         listen_checks.require_certificate(settings.listen)
         self.mesh_hosts = own.binds if settings.network.inbound else ()
         listen_checks.require_free(settings.listen, self.mesh_hosts, kept=self.kept)

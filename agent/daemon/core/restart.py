@@ -18,6 +18,7 @@ from typing import NoReturn
 import psutil
 
 from agent.config.announced_addresses import plan_addresses
+from agent.config.encryption import require_encryption
 from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings
 from agent.daemon.core import listen_checks
@@ -39,6 +40,7 @@ def require_startable(running: SiteSettings, wanted: SiteSettings) -> None:
     listen = wanted.listen
     keystore.load(wanted.identity_dir)
     proxy_of(wanted.network)
+    require_encryption(wanted)
     listen_checks.require_certificate(listen)
     if wanted.hardware != running.hardware or wanted.hardware.profiles_dir is not None:
         detect_hardware(wanted.hardware.profile, wanted.hardware.profiles_dir)

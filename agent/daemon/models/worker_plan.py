@@ -411,7 +411,14 @@ def _slots(runs: int, workers: int, *, has_gpus: bool) -> int:
 def _upstream(part: UpstreamSection) -> UpstreamSettings:
     key_file = "" if part.key_file is None else str(part.key_file)
     return UpstreamSettings(
-        part.url, key_file, part.public, part.key_variable, part.requests, part.more_urls, part.timeouts.for_worker()
+        part.url,
+        key_file,
+        part.public,
+        part.key_variable,
+        part.requests,
+        part.more_urls,
+        part.timeouts.for_worker(),
+        allows_plain_http=part.plain_http,
     )
 
 

@@ -18,7 +18,13 @@ storage:
 # User 10001 must be able to read the files.
 dataClaims: []
 
-# Secrets with files that the settings name, such as a TLS certificate. Only the agent sees each, at /secrets/NAME.
+# A Secret of the type kubernetes.io/tls, with the certificate for applications. Required, unless plainHttp is true.
+tlsSecret: ""
+
+# Let tokens and data reach the site unencrypted: for a network that is protected otherwise, as by a service mesh.
+plainHttp: false
+
+# Secrets with files that the settings name, such as an upstream's API key. Only the agent sees each, at /secrets/NAME.
 secrets: []
 
 # Environment variables of the agent's container, as in a pod: [{name: CUDA_VISIBLE_DEVICES, value: "0,1"}]

@@ -44,7 +44,7 @@ def users():
 
 def status_of(user, url, token=""):
     header = f"-H 'Authorization: Bearer {token}'" if token else ""
-    options = "--silent --noproxy '*' -o /dev/null -w '%{http_code}'"
+    options = "--silent --insecure --noproxy '*' -o /dev/null -w '%{http_code}'"
     return user.shell(f"curl {options} {header} {url}/v2/models/double/ask -d '[[1,2]]'")
 
 
@@ -86,7 +86,11 @@ def test_beyond_loopback_requests_need_a_token_that_outlasts_restarts(users):
         assert "has no such address" in owner.atoll("serve", DOUBLE, "--host", wrong).stderr
     serving = owner.serve(DOUBLE, "--host", "0.0.0.0")
     url, token = serving.told["url"], serving.told["token"]
-    assert (url, serving.told["request_problem"], serving.ask(other)) == ("http://10.7.0.1:8000", "", DOUBLED)
+    assert (url, serving.told["request_problem"], serving.ask(other)) == ("https://10.7.0.1:8000", "", DOUBLED)
+    request = serving.told["request"]
+    assert other.run("sh", "-c", re.sub(r"sha256//\S{4}", "sha256//AAAA", request) + " --noproxy '*'").returncode == 90
+    other.shell(f"curl --noproxy '*' --fail --cacert {serving.told['certificate']} {url}/v2/health/live")
+    assert owner.atoll("reload").stdout == "nothing has changed\n"
     assert status_of(other, url) == status_of(other, url, token[:-2]) == "401"
     assert "runs already, at host 0.0.0.0" in owner.atoll("serve", DOUBLE, "--host", "127.0.0.1").stderr
     assert stat.S_IMODE((owner.folder / "token").stat().st_mode) == 0o600
@@ -95,7 +99,7 @@ def test_beyond_loopback_requests_need_a_token_that_outlasts_restarts(users):
     assert holders == ["token"]
 
     serving = owner.serve(DOUBLE, "--host", "10.7.0.1")
-    assert (serving.told["token"], serving.ask(other)) == (token, DOUBLED)
+    assert (serving.told["token"], serving.told["request"], serving.ask(other)) == (token, request, DOUBLED)
     serving.stop()
 
     (owner.folder / "token").unlink()
@@ -105,12 +109,24 @@ def test_beyond_loopback_requests_need_a_token_that_outlasts_restarts(users):
     assert status_of(other, url, (owner.folder / "token").read_text().strip()) == "200"
     process.terminate()
     process.wait(patient(60))
-    assert owner.serve(DOUBLE).told["token"] is None
+    told = owner.serve(DOUBLE).told
+    assert (told["token"], told["certificate"], told["url"]) == (None, None, "http://127.0.0.1:8000")
+
+
+def test_a_regular_site_does_not_start_beyond_loopback_without_tls(users):
+    owner, _ = users
+    (owner.home / "site.toml").write_text(f'[site]\nstate_dir = "{owner.home}/s"\n[listen]\nhttp_host = "10.7.0.1"\n')
+    place = ("--name", "a", "--region", "north", "--tier", "core", "--jurisdiction", "DE")
+    assert (
+        "plain_http" in owner.atoll("init", *place, "--config", "site.toml", "--passphrase-file", "passphrase").stdout
+    )
+    refused = owner.atoll("run", "--config", "site.toml")
+    assert (refused.returncode, "set plain_http = true in [listen]" in refused.stderr) == (1, True)
 
 
 def test_all_addresses_of_ipv6_are_said_to_leave_out_ipv4(users):
     owner, _ = users
-    serving = owner.serve(DOUBLE, "--host", "::")
+    serving = owner.serve(DOUBLE, "--host", "::", "--plain-http")
     assert "only over IPv6; for IPv4, give --host 0.0.0.0" in serving.errors
     assert status_of(owner, "http://[::1]:8000", serving.told["token"]) == "200"
 
@@ -162,7 +178,7 @@ def test_one_command_on_each_machine_makes_a_cluster_that_outlasts_restarts(user
     assert one.serve("greet.py").ask() == '"hello"'
 
     third = one.serve("--join", add(one, "lyon")["token"], "--host", "0.0.0.0")
-    assert third.told["url"] == "http://10.7.0.1:8010"
+    assert third.told["url"] == "https://10.7.0.1:8010"
     assert status_of(two, third.told["url"]) == "401"
     assert status_of(two, third.told["url"], third.told["token"]) == "200"
     wait_for(lambda: living(two) == {*both, ("lyon", "FR")}, 60, "all three know each other")

@@ -40,6 +40,7 @@ SMALL = {"requests": {"cpu": "10m"}}
 VALUES = {
     "image": IMAGE,
     "settings": SETTINGS,
+    "plainHttp": True,
     "dataClaims": ["points"],
     "resources": SMALL,
     "meshServiceType": "ClusterIP",
@@ -230,7 +231,7 @@ def test_a_site_joins_with_an_enrolment_key_and_has_no_rights_without_a_launcher
     place = ("--names=pod-*", "--region=south", "--tier=edge", "--jurisdiction=DE", "--limit=1", "--ttl=1d")
     key = hub.json("enrol", "key", "create", "pods", *place)["key"]
     cluster.add_volume("second", "ReadWriteOnce", claim="state-pod-2-0")
-    install(cluster, "pod-2", key, {"image": IMAGE, "resources": SMALL})
+    install(cluster, "pod-2", key, {"image": IMAGE, "resources": SMALL, "plainHttp": True})
     (machine,) = wait_for(lambda: hub.json("enrol", "list")["machines"], 120, "the pod asks")
     hub.cli("enrol", "accept", machine["machine"], "--name=pod-2")
     wait_until_ready(cluster, hub, "pod-2")

@@ -35,7 +35,7 @@ def upstream_finding(name: str, part: UpstreamSection) -> Finding:
         return not_measured(evidence)
     servers: list[ModelServer] = []
     for url in dict.fromkeys((part.url, *part.more_urls)):
-        some = [ModelServer(url, part.key_file, part.key_variable, part.public)]
+        some = [ModelServer(url, part.key_file, part.key_variable, part.public, allows_plain_http=part.plain_http)]
         with suppress(OSError):  # asking it says why
             some = some[0].servers()
         servers += some

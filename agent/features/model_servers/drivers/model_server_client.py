@@ -127,6 +127,8 @@ class ModelServer(NamedTuple):
     """Whether it may have a public address."""
     address: str = ""
     """The one address of the URL's host that is meant; empty: any. TLS and the Host header still use the name."""
+    allows_plain_http: bool = False
+    """Whether its API key may cross a network unencrypted."""
 
     @property
     def label(self) -> str:
@@ -161,7 +163,7 @@ class ModelServer(NamedTuple):
 
         Raises:
             Unreachable: the server does not accept.
-            Refused: its address is public.
+            Refused: its address is public, or its API key would cross the network unencrypted.
         """
         parts = urlsplit(self.url)
         host, is_tls = parts.hostname or "", parts.scheme == "https"
@@ -169,6 +171,8 @@ class ModelServer(NamedTuple):
         failure = OSError("it has no address")
         try:
             for address in self._addresses(self.address or host, port):
+                if not is_tls:
+                    self._protect_key(address)
                 try:
                     connected = _connect_to(address, port)
                 except OSError as error:
@@ -185,6 +189,14 @@ class ModelServer(NamedTuple):
         except OSError as error:
             failure = error
         raise self.unreachable(failure)
+
+    def _protect_key(self, address: str) -> None:
+        if (self.key_file or self.key_variable) and not (self.allows_plain_http or ip_address(address).is_loopback):
+            raise Refused(
+                f"the model server at {self.label} is not used",
+                why="its API key would cross the network unencrypted",
+                mend="use https://, or set plain_http = true beside its url if you trust the network",
+            )
 
     def _addresses(self, host: str, port: int) -> list[str]:
         """Look up the addresses that may be used."""

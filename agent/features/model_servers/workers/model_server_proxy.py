@@ -92,7 +92,12 @@ class ModelServerWorker:
 def _urls(settings: UpstreamSettings) -> list[ModelServer]:
     key_file = Path(settings.key_file) if settings.key_file else None
     urls = (settings.url, *settings.more_urls)
-    return [ModelServer(url, key_file, settings.key_variable, settings.is_public) for url in urls]
+    return [
+        ModelServer(
+            url, key_file, settings.key_variable, settings.is_public, allows_plain_http=settings.allows_plain_http
+        )
+        for url in urls
+    ]
 
 
 def main() -> None:

@@ -16,6 +16,9 @@ app.kubernetes.io/component: agent
 {{- if dig "site" $key "" $given }}{{ fail (print "remove site." $key " from settings: the chart mounts that folder") }}{{ end }}
 {{- end }}
 {{- $all := mergeOverwrite (include "atoll.defaults" . | fromToml) $given }}
+{{- if not (or $all.listen.http_certificate $all.listen.plain_http) }}
+{{- fail "tokens and data would be sent unencrypted: set tlsSecret, or plainHttp=true if the network is protected otherwise" }}
+{{- end }}
 {{- $service := printf "%s.%s.svc" .Release.Name .Release.Namespace }}
 {{- $_ := set $all.listen "http_names" (append ($all.listen.http_names | default list) $service) }}
 {{- toToml $all }}
@@ -28,6 +31,13 @@ http_port = 8000
 grpc_port = 8001
 metrics_port = 8002
 mesh_port = 7411
+{{- with .Values.tlsSecret }}
+http_certificate = "/secrets/{{ . }}/tls.crt"
+http_key = "/secrets/{{ . }}/tls.key"
+{{- end }}
+{{- if .Values.plainHttp }}
+plain_http = true
+{{- end }}
 [discovery]
 mdns = false
 {{- if .Values.launcher.enabled }}

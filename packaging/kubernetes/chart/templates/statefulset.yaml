@@ -1,5 +1,6 @@
 {{- define "atoll.agentPod" -}}
 {{- $listen := (include "atoll.settings" . | fromToml).listen -}}
+{{- $secrets := append (.Values.secrets | default list) .Values.tlsSecret | compact | uniq -}}
 {{ include "atoll.pod" . }}
 {{- if .Values.launcher.enabled }}
 serviceAccountName: {{ .Release.Name }}
@@ -28,7 +29,7 @@ initContainers:
       - {name: state, mountPath: /var/lib/atoll}
       - {name: tmp, mountPath: /tmp}
       - {name: join, mountPath: /join}
-      {{- range $number, $secret := .Values.secrets }}
+      {{- range $number, $secret := $secrets }}
       - {name: secret-{{ $number }}, mountPath: /secrets/{{ $secret }}}
       {{- end }}
 containers:
@@ -59,14 +60,14 @@ containers:
       - {name: settings, mountPath: /etc/atoll}
       - {name: state, mountPath: /var/lib/atoll}
       - {name: run, mountPath: /run/atoll}
-      {{- range $number, $secret := .Values.secrets }}
+      {{- range $number, $secret := $secrets }}
       - {name: secret-{{ $number }}, mountPath: /secrets/{{ $secret }}}
       {{- end }}
 volumes: {{- include "atoll.volumes" . | nindent 2 }}
   - {name: settings, configMap: {name: {{ quote .Release.Name }}}}
   - {name: run, emptyDir: {}}
   - {name: join, secret: {secretName: {{ quote .Values.joinSecret }}, optional: true}}
-  {{- range $number, $secret := .Values.secrets }}
+  {{- range $number, $secret := $secrets }}
   - {name: secret-{{ $number }}, secret: {secretName: {{ quote $secret }}}}
   {{- end }}
 {{- end -}}

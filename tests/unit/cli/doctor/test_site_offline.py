@@ -183,15 +183,19 @@ def test_who_may_use_the_site_is_told_with_what_it_costs(settings: SiteSettings,
     assert found().evidence == f"programs of this machine, without a token until there are applications, {here}"
     strict = found(http_tokens="always")
     assert (strict.evidence, strict.mend) == (f"programs of this machine, with a token, {here}", "")
-    assert found(http_host="0.0.0.0").evidence == "whoever has a token, at 0.0.0.0:8000"
+    plain = found(http_host="0.0.0.0", plain_http=True)
+    assert (plain.evidence, plain.mend) == (
+        "whoever has a token, unencrypted as plain_http allows, at 0.0.0.0:8000",
+        "",
+    )
     chain, key = (settings.identity_dir / name for name in ("chain.pem", "site.key"))
     served = found(http_host="0.0.0.0", http_certificate=chain, http_key=key)
     expected = "whoever has a token, over TLS with a certificate that expires in 13 days, at 0.0.0.0:8000"
     assert served.evidence == expected
     assert served.mend == f"renew {chain}: the agent reloads it when it changes"
-    assert "sent unencrypted" in found(http_host="0.0.0.0").mend
-    open_to_all = found(http_host="0.0.0.0", http_tokens="never")
-    assert open_to_all.evidence == "whoever reaches it, at 0.0.0.0:8000"
+    assert not found(http_host="0.0.0.0").ok
+    open_to_all = found(http_host="0.0.0.0", http_tokens="never", plain_http=True)
+    assert open_to_all.evidence.startswith("whoever reaches it, ")
     assert 'http_tokens = "never"' in open_to_all.mend
 
 

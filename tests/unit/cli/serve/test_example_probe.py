@@ -31,6 +31,6 @@ def test_guessed_texts_and_tables_are_only_printed(monkeypatch, tmp_path, annota
     sent = []
     monkeypatch.setattr(example_probe, "_wait_for_default", lambda *_: signature)
     monkeypatch.setattr(example_probe, "_send", lambda *arguments: sent.append(arguments))
-    example = example_probe.find_example(SimpleNamespace(url="http://site", token=""), "m", "1", tmp_path)
+    example = example_probe.find_example(SimpleNamespace(url="http://site", token="", pin=""), "m", "1", tmp_path)
     assert json.loads(shlex.split(example.command)[-1]) == {"given": value}
     assert bool(sent) == example.is_tested == is_sent

@@ -45,3 +45,16 @@ def test_only_named_hosts_with_tls_are_allowed(entry, url, is_allowed):
 def test_unclear_or_unsafe_arguments_are_refused(url, entry):
     with pytest.raises(UsageError):
         Client(url=url, nearest_of=entry)
+
+
+@pytest.mark.parametrize("options", [{}, {"nearest_of": "*"}])
+def test_a_token_goes_to_no_other_machine_without_tls(options, monkeypatch):
+    monkeypatch.setattr("socket.getaddrinfo", lambda *_, **__: pytest.fail("it connects"))
+    with pytest.raises(UsageError, match="unencrypted"):
+        Client(url="http://a.example:8000", token="atoll_x", **options).ask("m", "text")
+
+
+def test_plain_http_to_listed_sites_needs_the_users_word():
+    for is_allowed in (False, True):
+        hosts = TrustedHosts("http://127.0.0.1:8000", "*", allows_plain_http=is_allowed)
+        assert (hosts.allows("http://b.example"), hosts.allows("https://b.example")) == (is_allowed, True)
