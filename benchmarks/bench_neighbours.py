@@ -36,7 +36,7 @@ FILL_S = 15.0
 PROBES = 100
 PAUSE_S = 0.05
 PRIORITIES = ("high", "normal", "low")
-UPSTREAM = '[upstreams.{}]\nurl = "{}"\nrequests = {}\n'
+UPSTREAM = '[upstreams.{}]\nurl = "{}"\nrequests = {}\nshared_cache = true\n'
 FALLBACK = '[fallback.chat]\nmodel = "spare"\nafter_s = 2'
 
 

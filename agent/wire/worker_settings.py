@@ -139,6 +139,7 @@ class UpstreamSettings(Struct):
     more_urls: tuple[str, ...] = live(default=())
     timeouts: ServerTimeouts = live(default=DEFAULT_TIMEOUTS)
     allows_plain_http: bool = live(default=False)
+    is_cache_shared: bool = live(default=False)
 
 
 class EngineSettings(Struct):

@@ -284,6 +284,10 @@ class UpstreamSection(Struct):
     """Further servers, such as `["http://10.0.0.12:8080/v1"]`. The other keys apply to each of them. A request goes to
     the least busy server that has its model."""
 
+    shared_cache: bool = setting(False, DELEGATED)
+    """Serve several applications although the server is not known to keep their prompt caches apart, as only vLLM and
+    SGLang are. Unless its cache is off, one application can then test what another has sent."""
+
     plain_http: bool = setting(False, DELEGATED)
     """Send the API key to another machine although `url` has no `https://`, and so unencrypted."""
 

@@ -419,6 +419,7 @@ def _upstream(part: UpstreamSection) -> UpstreamSettings:
         part.more_urls,
         part.timeouts.for_worker(),
         allows_plain_http=part.plain_http,
+        is_cache_shared=part.shared_cache,
     )
 
 

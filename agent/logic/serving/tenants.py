@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from agent.foundation.errors import UsageError
 from agent.logic.serving.fair_queue import APPLICATION_PATTERN, DEFAULT_WEIGHT, NO_SALT
-from agent.logic.serving.token_authentication import LOCAL, PAGE
+from agent.logic.serving.token_authentication import LOCAL, PAGE, SERVE
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import ApplicationToken
 
@@ -30,6 +30,10 @@ OWN_PROCESS: Final = "+"
 SITE: Final = "site "
 EXTRA_PART: Final = 8
 """See ``has_room``."""
+
+_APPLICATION_BYTES: Final = 6
+"""At the end of a salt. The ten before them are secret, and number the tenant's queue."""
+_NO_APPLICATION: Final = bytes(_APPLICATION_BYTES)
 
 _TENANT: Final = re.compile(rf"([~+]|site )?({APPLICATION_PATTERN})(@{APPLICATION_PATTERN})?")
 
@@ -124,10 +128,14 @@ class Tenants:
         return tenant.startswith(CLAIMED) and tenant[1:].partition("@")[0] not in self.shares
 
     def make_salt(self, tenant: str) -> bytes:
-        """Return the bytes that stand for a tenant in workers and model servers."""
+        """Return the bytes that stand for a tenant in workers and model servers; see ``application_of_salt``."""
         if tenant == LOCAL:
             return NO_SALT
-        return hashlib.blake2b(tenant.encode(), key=self._secret, digest_size=len(NO_SALT)).digest()
+        application = _NO_APPLICATION
+        if not tenant.startswith((CLAIMED, OWN_PROCESS, SITE)) and tenant.partition("@")[0] not in (PAGE, SERVE):
+            application = hashlib.blake2b(tenant.encode(), digest_size=_APPLICATION_BYTES).digest()
+        secret = hashlib.blake2b(tenant.encode(), key=self._secret, digest_size=len(NO_SALT) - _APPLICATION_BYTES)
+        return secret.digest() + application
 
     def note(self, tenant: str) -> None:
         """Note that a tenant has sent requests."""
@@ -136,6 +144,15 @@ class Tenants:
             name = tenant.partition("@")[0].lstrip(CLAIMED + OWN_PROCESS)
             expected = {*self._token_names, *self.shares} - {name, PAGE, LOCAL}
             self.are_several = tenant != self._first or bool(expected)
+
+
+def application_of_salt(salt: bytes) -> bytes:
+    """Return what stands for the application whose token has proven the tenant, the same for every gateway.
+
+    Empty for the operator's own requests, and for clients without a token, who could claim any name.
+    """
+    application = salt[-_APPLICATION_BYTES:]
+    return b"" if application == _NO_APPLICATION else application
 
 
 def has_room(total: int, own: int, limit: int) -> bool:

@@ -70,7 +70,7 @@ def sites(server, gguf, llama_url):
             if site.name == "old":
                 site.program = program
             else:
-                extra += f'[upstreams.llama]\nurl = "{llama_url}"\n'
+                extra += f'shared_cache = true\n[upstreams.llama]\nurl = "{llama_url}"\nshared_cache = true\n'
                 extra += f'[serving.llama_server]\nprogram = "{llama_cpp_programs.program()}"'
             site.configure(extra)
 

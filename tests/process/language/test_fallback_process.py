@@ -107,7 +107,7 @@ def fleet(tmp_path_factory):
             site.program = released_program(site.folder / "released", RELEASE_0_4)
             site.configure(f'[upstreams.dated]\nurl = "{server.url}"')
             return
-        upstream = f'[upstreams.gpu]\nurl = "{server.url}"' if site.name == "core" else ""
+        upstream = f'[upstreams.gpu]\nurl = "{server.url}"\nshared_cache = true' if site.name == "core" else ""
         site.configure(upstream, listen="grpc_port = 8001")
 
     with (

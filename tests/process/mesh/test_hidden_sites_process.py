@@ -133,7 +133,7 @@ def test_an_application_keeps_its_identity_through_the_relay(sites):
     hub.cli("apply", str(hub.folder / "applications.toml"), "--yes")
     acme, bolt = (hub.json("app", "token", "create", name, "--fleet")["token"] for name in ("acme", "bolt"))
     with SmallModelServer("m") as server:
-        configure(paris, hub, f'relay_in = ["DE"]\n[upstreams.gpu]\nurl = "{server.url}"')
+        configure(paris, hub, f'relay_in = ["DE"]\n[upstreams.gpu]\nurl = "{server.url}"\nshared_cache = true')
         paris.cli("reload")
         key = str(hub.identity_dir / "admin.key")
         paris.cli("model", "push", "m", "--upstream", "gpu", "--name", "chat", "--admin-key", key)

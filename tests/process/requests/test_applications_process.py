@@ -34,7 +34,7 @@ def sites(server):
     def settings(site):
         if site.name == "hub":
             llama = f'[serving]\nthreads = 1\n[serving.llama_server]\nprogram = "{program()}"'
-            site.configure(f'{llama}\n[upstreams.gpu]\nurl = "{server.url}"')
+            site.configure(f'{llama}\n[upstreams.gpu]\nurl = "{server.url}"\nshared_cache = true')
         elif site.name == "tower":
             site.configure('[serving.code]\nallowed = "signers"\nprocesses = 1')
         else:

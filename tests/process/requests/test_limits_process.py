@@ -93,7 +93,10 @@ def start_fleet(site_of_0_5=""):
             if site.name == site_of_0_5:
                 site.program = released_program(site.folder / "released", RELEASE_0_5)
             if site.name == "hub":
-                site.configure(f'{settings}[upstreams.rack]\nurl = "{server.url}"\nrequests = 64', "grpc_port = 8001")
+                settings += f'[upstreams.rack]\nurl = "{server.url}"\nrequests = 64\n'
+                site.configure(
+                    settings + ("" if site.name == site_of_0_5 else "shared_cache = true"), "grpc_port = 8001"
+                )
             else:
                 site.configure(settings)
 

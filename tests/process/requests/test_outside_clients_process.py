@@ -105,7 +105,8 @@ def fleet(tmp_path_factory):
         listen = f'http_certificate = "{chain}"\nhttp_key = "{key}"\npublic_url = "{url_of(site)}"'
         extra = f'[serving]\nserver_name = "{site.name}"\n'
         if site.name == "hub":
-            extra += f'[upstreams.chat]\nurl = "{server.url}"\n[upstreams.spare]\nurl = "{spare.url}"'
+            for name, url in (("chat", server.url), ("spare", spare.url)):
+                extra += f'[upstreams.{name}]\nurl = "{url}"\nshared_cache = true\n'
         site.configure(extra, listen)
 
     with (

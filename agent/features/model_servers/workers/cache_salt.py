@@ -22,13 +22,14 @@ CACHE_SALT: Final = "cache_salt"
 REFUSED_S: Final = 600.0
 """A server that has refused the parameter gets it again after this time: it may have been upgraded."""
 TEST_REQUESTS: Final[dict[str, dict[str, Any]]] = {
+    "/chat/completions": {"max_tokens": 1, "messages": [{"role": "user", "content": "Hi"}]},
     "/messages": {"max_tokens": 1, "messages": [{"role": "user", "content": "Hi"}]},
     "/responses": {"max_output_tokens": 1, "input": "Hi", "store": False},
     "/completions": {"max_tokens": 1, "prompt": "Hi"},
     "/embeddings": {"input": "Hi"},
     "/rerank": {"query": "Hi", "documents": ["Hi"]},
 }
-"""The routes that fill the prompt cache, and have got the parameter later than chat completions."""
+"""The routes that fill the prompt cache."""
 
 
 def add_salt(request: dict[str, Any], tenant_salt: bytes) -> dict[str, Any]:

@@ -108,10 +108,12 @@ def main() -> None:
     given = control.settings(UpstreamSettings)
     worker = ModelServerWorker(control, _urls(given), given.requests)
     worker.set_timeouts(given.timeouts)
+    worker.pool.cache_owner.is_shared = given.is_cache_shared
 
     def apply(settings: UpstreamSettings) -> None:
         worker.pool.use(_urls(settings))
         worker.set_timeouts(settings.timeouts)
+        worker.pool.cache_owner.is_shared = settings.is_cache_shared
 
     control.follow(given, apply)
     control.send_ready("model server", "none: not needed")

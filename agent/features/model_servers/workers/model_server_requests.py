@@ -83,7 +83,6 @@ from agent.workers.runtime.request_state import Work
 
 ENCODING_PATHS: Final = frozenset(PATHS.values())
 READ_SALTS: Final = (Software.VLLM, Software.SGLANG)
-IGNORES_SALT: Final = "this release of the model server ignores cache_salt there"
 LOG_EVERY_S: Final = 10.0
 """A server that is down fails every request, which must not flood the log."""
 FAULTS: Final = frozenset({401, 502, 503})
@@ -324,8 +323,6 @@ class ServerRequests:
         if task == EMBED:
             check_token_ids(attempt.server, self._model, content.get("input"))
         path = choose_path(task, content)
-        if path != CHAT and self._ignores_salt(attempt, path, content):  # there is no other route for such a request
-            self._log(f"applications share the prompt cache of {attempt.server.label} at {path}: {IGNORES_SALT}")
         stop = StopSequences(content, read_stop(content.get("stop"))) if task == NAME_STOP and is_llama_cpp else None
         attempt.corrections = None if self._is_upstream else choose_corrections(attempt.software, content)
         ask = partial(self._ask, attempt, path, content, is_count=task == COUNT, stop=stop)
@@ -389,6 +386,18 @@ class ServerRequests:
             return False
         return not self._salt_support(attempt.server, path).is_read(attempt.server, path, self._model)
 
+    def _require_salt_support(self, attempt: Attempt, path: str) -> None:
+        server = attempt.server
+        if attempt.software in READ_SALTS and self._salt_support(server, path).is_read(server, path, self._model):
+            return
+        error = UsageError(
+            "this model would share its prompt cache with another application",
+            why=f"its server is not known to read cache_salt at /v1{path}",
+            mend="the site's operator gives each application its own server, or sets shared_cache = true for this one",
+        )
+        self._log(f"{server.label} serves no second application: {error.why}; {error.mend}")
+        raise error
+
     def _ask(self, attempt: Attempt, path: str, content: dict[str, Any], **options: Any) -> bool:
         """As ``_send``, with the tenant's cache salt if the server takes that."""
         salt = attempt.work.ring.turn.cache_salt
@@ -397,7 +406,10 @@ class ServerRequests:
                 return self._send(attempt, path, add_salt(content, salt + attempt.model.salt), **options)
             except _AnswerShortened as shortened:
                 return self._send(attempt, path, shortened.content, **options)
-        if content.get(CACHE_SALT) is not None:  # a client that asks for separation is not answered without it
+        is_second = self._is_upstream and path in TEST_REQUESTS and not self._pool.cache_owner.claim(salt)
+        if is_second:
+            self._require_salt_support(attempt, path)
+        if is_second or content.get(CACHE_SALT) is not None:  # these are never answered without their salt
             return self._send(attempt, path, add_salt(content, salt), **options)
         support = self._salt_support(attempt.server, path)
         if salt == NO_SALT or not self._is_upstream or support.is_refused(time.monotonic()):

@@ -20,6 +20,7 @@ from agent.features.model_servers.drivers.model_server_client import (
 )
 from agent.features.model_servers.logic.server_choice import ServerChoice
 from agent.features.model_servers.logic.server_prefixes import find_prefixes
+from agent.features.model_servers.workers.cache_owner import CacheOwner
 from agent.foundation.errors import AtollError, Unreachable
 from agent.logic.serving.outlier_detection import Attempt
 from agent.logic.serving.request_endings import Ending
@@ -53,6 +54,7 @@ class ServerPool:
         self._watched: dict[ModelServer, threading.Event] = {}
         """The servers that have a thread, which checks at once if its event is set."""
         self.places = places
+        self.cache_owner = CacheOwner()
         self._listings: dict[ModelServer, Listing] = {}
         """From each watched server's latest check that has passed."""
         self._model = ""

@@ -5,12 +5,17 @@ from dataclasses import replace
 import pytest
 
 from agent.features.language.logic.translation.routes import ROUTES, upstream_request
+from agent.logic.serving.tenants import Tenants
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.features.model_servers.workers.test_model_server_requests import QUESTION, answering, translated
 from tests.unit.workers.fake_gateway import TURN
 
-ACME = replace(TURN, cache_salt=b"a" * 16)
-BOLT = replace(TURN, cache_salt=b"b" * 16)
+
+def turn_of(tenant, gateway=b"secret"):
+    return replace(TURN, cache_salt=Tenants(gateway).make_salt(tenant))
+
+
+ACME, BOLT = turn_of("acme"), turn_of("bolt")
 
 
 @pytest.fixture
@@ -36,6 +41,7 @@ def refuse_salts(server, status, text):
 
 async def test_no_client_can_choose_the_salt_of_another(server):
     async with answering(server) as (worker, _):
+        worker.pool.cache_owner.is_shared = True
         for turn in (ACME, ACME, BOLT):
             await worker.answer(turn=turn, **QUESTION)
         for turn in (BOLT, TURN):
@@ -56,6 +62,7 @@ async def test_a_server_that_refuses_unknown_fields_gets_the_salt_only_once(serv
 
 async def test_a_bad_request_does_not_switch_the_salt_off(server):
     async with answering(server) as (worker, _):
+        worker.pool.cache_owner.is_shared = True
         server.refusal = 400, {"error": {"message": "no such role: cache_salt"}}
         assert (await worker.answer(turn=BOLT, **QUESTION))[0][0] == 400
         server.refusal = None
@@ -74,13 +81,16 @@ async def test_a_server_that_is_replaced_by_a_strict_one_still_answers(server):
 
 def serve_as_vllm(server, path, *, reads_salt):
     def answer(handler):
-        if reads_salt and not isinstance(handler.body.get("cache_salt", ""), str):
+        is_chat = handler.path == "/v1/chat/completions"
+        if (reads_salt or is_chat) and not isinstance(handler.body.get("cache_salt", ""), str):
             handler.answer(400, {"error": {"message": "body.cache_salt: Input should be a valid string"}})
+        elif is_chat:
+            handler.whole(handler.body, ["yes"])
         else:
             handler.answer(200, {"type": "message", "content": [{"type": "text", "text": "yes"}]})
 
     server.owner = "vllm"
-    server.routes[f"/v1{path}"] = answer
+    server.routes[f"/v1{path}"] = server.routes["/v1/chat/completions"] = answer
 
 
 @pytest.mark.parametrize("reads_salt", [True, False])
@@ -93,10 +103,9 @@ async def test_a_tenants_prompt_goes_only_to_a_route_that_reads_the_salt(server,
     async with answering(server) as (worker, _):
         for turn in (ACME, BOLT):
             assert (await worker.answer(turn=turn, **request))[0][0] == 200
-    test, *real = server.asked
-    assert "one two" not in str(test)
+    real = [asked for asked in server.asked if "one two" in str(asked)]
     assert [asked for asked, _, _ in real] == [f"/v1{path}" if reads_salt else "/v1/chat/completions"] * 2
-    assert len({None, *list_salts(server)[1:]}) == 3
+    assert len({None, *(body["cache_salt"] for _, _, body in real)}) == 3
 
 
 async def test_a_request_without_translation_is_refused_if_its_route_ignores_the_salt(server):
@@ -107,8 +116,20 @@ async def test_a_request_without_translation_is_refused_if_its_route_ignores_the
         assert (await worker.answer(**translated(container="c")))[0][0] == 200, "without tenants, nothing is shared"
 
 
-async def test_the_log_says_if_embeddings_share_the_cache(server, capsys):
-    server.owner = "vllm"
+@pytest.mark.parametrize("owner", ["library", "vllm"])
+@pytest.mark.parametrize("asked", [QUESTION, {"task": "embedding", "input": "one two"}])
+async def test_a_server_that_ignores_the_salt_serves_no_second_application(server, owner, asked, capsys):
+    server.owner = owner
     async with answering(server) as (worker, _):
-        assert (await worker.answer(turn=ACME, task="embedding", input="a"))[0][0] == 200
-    assert f"applications share the prompt cache of {server.url} at /embeddings" in capsys.readouterr().err
+        for tenant in ("local", "page", "acme", "~bolt", "site paris", "+stream.door", "page@paris"):
+            assert (await worker.answer(turn=turn_of(tenant), **asked))[0][0] == 200
+        assert (await worker.answer(turn=turn_of("acme", b"the next gateway"), **asked))[0][0] == 200
+        server.asked.clear()
+        for own in ({}, {"cache_salt": "mine"}):
+            ((status, found),) = await worker.answer(turn=BOLT, **asked, **own)
+            assert (status, "shared_cache = true" in found["error"]) == (400, True)
+        assert "one two" not in str(server.asked)
+        assert "serves no second application" in capsys.readouterr().err
+        assert (await worker.answer(turn=ACME, **asked))[0][0] == 200
+        worker.pool.cache_owner.is_shared = True
+        assert (await worker.answer(turn=BOLT, **asked))[0][0] == 200
