@@ -33,6 +33,14 @@ CONSENTS = (
         "all data here. Otherwise, each upgrade waits until you consent to it.",
         question="May admins upgrade this site without asking?",
     ),
+    Consent(
+        flag="--allow-plain-updates",
+        setting="training.plain_updates",
+        if_allowed=True,
+        consequence="Secure aggregation needs three sites that train. Without it, another site sees this site's\n"
+        "updates, which can reveal rows of its datasets.",
+        question="May jobs train here without secure aggregation?",
+    ),
 )
 
 

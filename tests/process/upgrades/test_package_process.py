@@ -54,7 +54,7 @@ MANUAL = Manual()
 ANSWERING_S = 60.0
 OLDER, NEWER = version(), "99.0.0"
 SECRET = "correct horse battery"
-CONSENTS = {"May admins upgrade": "yes"}
+CONSENTS = {"May admins upgrade": "yes", "May jobs train": "yes"}
 """Answers to the questions of ``atoll join``."""
 FOUNDING = {
     "Name": "berlin",

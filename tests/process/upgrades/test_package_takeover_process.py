@@ -26,6 +26,7 @@ ANSWERS = {
     "Country": "DE",
     "Others reach": "10.99.0.1",
     "May admins upgrade": "",
+    "May jobs train": "",
     "assphrase": SECRET,
     "Again": SECRET,
 }

@@ -538,9 +538,18 @@ def test_the_operator_is_asked_about_upgrades_and_the_answer_is_kept(
     assert tomllib.loads((tmp_path / "atoll.toml").read_text())["upgrades"] == {"needs_consent": needs_consent}
 
 
-def test_without_a_terminal_or_flag_upgrades_need_consent(listening, join, tmp_path):
+def test_without_a_terminal_or_flag_nothing_is_allowed(listening, join, tmp_path):
     assert join(listening.token()).code == 0
-    assert load(tmp_path / "atoll.toml").upgrades.needs_consent
+    settings = load(tmp_path / "atoll.toml")
+    assert (settings.upgrades.needs_consent, settings.training.plain_updates) == (True, False)
+
+
+@pytest.mark.parametrize(("flag", "typed"), [("--allow-upgrades=no", "yes\n"), ("--allow-plain-updates=yes", "no\n")])
+def test_only_what_no_flag_has_answered_is_asked(listening, join, tmp_path, monkeypatch, flag, typed):
+    at_terminal(monkeypatch, typed)
+    assert join(listening.token(), flag).code == 0
+    settings = load(tmp_path / "atoll.toml")
+    assert (settings.upgrades.needs_consent, settings.training.plain_updates) == (True, True)
 
 
 def test_an_answer_in_the_file_is_neither_asked_again_nor_overridden(listening, join, tmp_path, monkeypatch):
