@@ -8,6 +8,7 @@ from pathlib import Path
 from agent.config.delegation import problems_of_fleet
 from agent.config.feature_sections import problems_of_features
 from agent.config.field_validators import is_nobodys, program_name
+from agent.config.release_comments import uncomment_present
 from agent.config.sandbox_paths import problems_of_sandbox
 from agent.config.sections.datasets import NO_PATH, DatasetSection
 from agent.config.settings import SiteSettings
@@ -47,7 +48,7 @@ def load_folders(path: Path) -> SiteSettings | None:
 
 
 def text_of(path: Path) -> str:
-    """The text of the configuration file.
+    """The text of the configuration file, as this release reads it.
 
     Raises:
         ConfigError: the file is missing or unreadable.
@@ -69,7 +70,7 @@ def text_of(path: Path) -> str:
         ) from None
     if len(data) > FILE_BYTES_MAX:
         raise ConfigError(f"{path} is too long", why=f"the limit is {FILE_BYTES_MAX} bytes")
-    return decode_text(data, path, ConfigError)
+    return uncomment_present(decode_text(data, path, ConfigError))
 
 
 def parse(text: str, source: str = "atoll.toml") -> SiteSettings:

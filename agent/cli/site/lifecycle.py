@@ -4,6 +4,8 @@ import argparse
 import os
 import sys
 from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 from agent import __version__
 from agent.cli.shared.config_lookup import admin_client, config_path, own_config
@@ -13,6 +15,9 @@ from agent.cli.shared.unexpected_errors import explained
 from agent.foundation.errors import Refused
 from agent.wire.answers.health import Draining
 from agent.wire.answers.status import Certificate
+
+if TYPE_CHECKING:
+    from agent.config.layers import Layers
 
 
 def run(args: argparse.Namespace) -> int:
@@ -32,6 +37,7 @@ def run(args: argparse.Namespace) -> int:
     listen = stored.layers.settings.listen
     privileged_ports.keep_from_children(listen.data_port, listen.http_port, listen.grpc_port, listen.metrics_port)
     try:
+        _check_trial(stored.layers)
         with _start_children():
             with memory_tuning.importing():
                 memory_tuning.import_aiohttp_without_authorities()
@@ -45,6 +51,15 @@ def run(args: argparse.Namespace) -> int:
     if code == 0:
         forget_failure(found)
     return code
+
+
+def _check_trial(layers: "Layers") -> None:
+    from agent.drivers.system.installer_files import read_journal  # noqa: PLC0415 - only for ``run``
+
+    if not read_journal(Path(sys.prefix)).is_settled:
+        from agent.cli.upgrades.steps import refuse_unprepared  # noqa: PLC0415 - only while the installer tries it
+
+        refuse_unprepared(layers)
 
 
 def _start_children() -> AbstractContextManager[None]:

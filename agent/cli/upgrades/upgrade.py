@@ -21,6 +21,7 @@ from agent.cli.shared.site_queries import list_members, read_status
 from agent.cli.shared.text_files import unreadable
 from agent.cli.shared.wave_tables import print_progress, print_window_hint
 from agent.cli.upgrades.debian_package_reader import DebianPackage
+from agent.cli.upgrades.steps import print_steps
 from agent.cli.upgrades.verified_release_lookup import newest_release
 from agent.drivers.system.release_archive import write_archive
 from agent.foundation.errors import NotFound, UsageError
@@ -42,7 +43,7 @@ from agent.wire.limits import CHUNK_BYTES
 
 def upgrade(args: argparse.Namespace) -> int:
     """Publish packages, or do what the word says."""
-    words = {"status": status, "pause": pause, "resume": resume, "back": back}
+    words = {"status": status, "pause": pause, "resume": resume, "back": back, "steps": print_steps}
     first, *others = args.files
     if first == "digest":
         return print_consent(args, others)
@@ -50,7 +51,9 @@ def upgrade(args: argparse.Namespace) -> int:
         if others or args.sites:
             raise UsageError(
                 f"`atoll upgrade {first}` takes neither sites nor files",
-                why="it applies to the newest upgrade, at all of its sites",
+                why="it applies to this site"
+                if first == "steps"
+                else "it applies to the newest upgrade, at all of its sites",
                 mend="leave them out; for one site, install a package there by hand",
             )
         return words[first](args)

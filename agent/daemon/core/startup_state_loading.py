@@ -42,7 +42,14 @@ from agent.logic.site.mesh.duplicate_identities import COPIED, DUPLICATE, MEND
 from agent.logic.site.model_load_overrides import ModelOverride
 from agent.logic.site.models.interim_versions import LAST_SERVED_KEY
 from agent.logic.site.models.spare_files import SPARE_KEY
-from agent.logic.site.restored_state import COORDINATE_KEY, LOST_AT_KEY, VOTING_BARRED_KEY, StoredState, lost_at
+from agent.logic.site.restored_state import (
+    COORDINATE_KEY,
+    LOST_AT_KEY,
+    PLAIN_JOBS_KEY,
+    VOTING_BARRED_KEY,
+    StoredState,
+    lost_at,
+)
 from agent.logic.site.upgrade import MEMORY_KEY as UPGRADE_KEY
 from agent.logic.training.ledger_rows import FORMER_KEY, LOSS_KEY
 from agent.wire.catalog_documents import RANGES_MAX, Document, Job, Key, ModelVersion, Stamp
@@ -62,8 +69,6 @@ BOOT_EPOCH = "boot_epoch"
 JOIN_SEEDS = "token_seeds"
 PAGE_SESSIONS = "page"
 """The web UI's sessions while the agent restarts. A recovery drops them, also in a program without the web UI."""
-PLAIN_JOBS = "plain_jobs"
-"""``StoredState.plain_jobs``, with blanks between them."""
 RESTORED = "restored"
 """Reason for barring an identity from voting, as stored in the row ``VOTING_BARRED_KEY``."""
 
@@ -180,11 +185,11 @@ async def _lost_s(store: Store) -> float:
 
 async def read_plain_jobs(store: Store, documents: Iterable[Document], datasets: Container[str]) -> frozenset[JobId]:
     """Return ``StoredState.plain_jobs``. The first start that finds no such row writes it, so no later job gets in."""
-    known = await read_meta(store, PLAIN_JOBS)
+    known = await read_meta(store, PLAIN_JOBS_KEY)
     if known is None:
         bodies = _decoded(documents, lambda document: BODIES.unpack(document.body))
         known = " ".join(body.id for body in bodies if isinstance(body, Job) and body.dataset in datasets)
-        await store.commit([Put("meta", {"key": PLAIN_JOBS, "value": known})])
+        await store.commit([Put("meta", {"key": PLAIN_JOBS_KEY, "value": known})])
     return frozenset(map(JobId, str(known).split()))
 
 

@@ -33,6 +33,8 @@ VOTING_BARRED_KEY = "voting_barred"
 ``copied``."""
 LOST_AT_KEY = "lost_at"
 """The ``meta`` row with ``StoredState.lost_s``."""
+PLAIN_JOBS_KEY = "plain_jobs"
+"""The ``meta`` row with ``StoredState.plain_jobs``, separated by blanks. Releases up to 0.6 have not written it."""
 
 
 def lost_at(wall_s: float) -> Put:

@@ -1,7 +1,10 @@
 """A hub and a shop behind a router, set up by the last release, are upgraded one after the other."""
 
+import json
+import subprocess
+
 import pytest
-from daemon_cluster import wait_for
+from daemon_cluster import ATOLL, wait_for
 from nat_networks import NEEDS_ROUTERS
 from network_scenarios import all_meet, all_train, answers
 from released_hub_and_shop import check_all_serve, released_hub_and_shop
@@ -22,6 +25,15 @@ def sites():
 
 def is_upgraded(site):
     return site.get("/1/status")["version"] == __version__
+
+
+def test_todays_program_lists_the_steps_of_a_running_released_site(sites):
+    hub, _ = sites
+    done = subprocess.run(
+        [*ATOLL, "upgrade", "steps", "--json", "--config", hub.config], capture_output=True, check=False
+    )
+    steps = {step["key"]: step["is_required"] for step in json.loads(done.stdout)["steps"]}
+    assert (done.returncode, steps["listen.plain_http"], steps["upgrades.needs_consent"]) == (1, True, False)
 
 
 @pytest.fixture(scope="module")

@@ -455,6 +455,8 @@ def test_a_version_goes_to_all_sites_and_back(systems):
     for system in systems:
         system.run("sh", "-euc", OTHER, "sh", wanted, "")
     berlin.run("mv", f"{wanted}.deb", file)
+    berlin.run("sh", "-euc", MANUAL.step("dpkg-deb --fsys-tarfile"))
+    assert "needs no step" in berlin.run(*MANUAL.step("/opt/atoll/versions/").split())
     consent = berlin.run(*MANUAL.step("atoll upgrade digest atoll_").split()).strip()
     settings = shop.root / "etc/atoll/atoll.toml"
     before = settings.read_text()

@@ -2,9 +2,11 @@
 
 import http.client
 import json
+import sqlite3
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 
 import numpy as np
@@ -14,7 +16,9 @@ from installed_machine import InstalledMachine
 from serving_site import times_model
 from tritonclient import grpc
 
+from agent.config.read import load
 from agent.installer import installer
+from agent.logic.site.restored_state import PLAIN_JOBS_KEY
 from tests.unit.cli.debian_packages import package
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -105,3 +109,24 @@ def test_five_sites_are_upgraded_and_no_request_is_lost(machines: list[Installed
     assert drained.wait_ready().get("/1/status")["state"] == "draining"
     told = first.cli("upgrade", "status").stdout
     assert "this site runs Atoll 0.2.0" in told
+
+
+def test_a_site_with_an_open_step_keeps_its_version_and_names_the_step(machines: list[InstalledMachine]) -> None:
+    first, machine = machines[0].site, machines[1]
+    site = machine.site
+    site.cli("app", "token", "create", "shop", "--scope", "infer:m")
+    decided = site.config.read_text()
+    site.config.write_text(decided.replace('http_tokens = "never"', ""))
+    with closing(sqlite3.connect(load(site.config).store_path)) as database, database:  # as 0.6 leaves it
+        database.execute("DELETE FROM meta WHERE key = ?", (PLAIN_JOBS_KEY,))
+    assert "required   all requests need a token" in site.cli("upgrade", "steps", ok=False).stdout
+
+    def status() -> str:
+        return site.cli("upgrade", "status").stdout
+
+    first.cli("upgrade", str(package(first.folder / "next.deb", "0.3.0")), "--sites", site.name, "--observe", "1s")
+    wait_for(lambda: 'set http_tokens = "auto" in [listen]' in status(), 120, "it names the step", [site])
+    assert "this site runs Atoll 0.2.0" in status()
+    site.config.write_text(decided)
+    wait_for(lambda: first.cli("upgrade", "resume", "--again"), 60, "the upgrade starts again", [first])
+    wait_for(lambda: "this site runs Atoll 0.3.0" in status(), 120, "it has the version", [site])

@@ -9,8 +9,7 @@ from tests.unit.logic.site.test_dataset_readers import CORPUS, PUBLISHER
 
 
 @pytest.mark.parametrize(
-    ("given", "earlier", "expected"),
-    [(None, None, ()), (None, ("dana",), ("dana",)), (("eve",), ("dana",), ("eve",))],
+    ("given", "earlier", "expected"), [(None, None, ()), (None, ("dana",), ("dana",)), (("eve",), ("dana",), ("eve",))]
 )
 def test_a_push_names_its_readers_or_keeps_those_that_were_named(given, earlier, expected):
     version = replace(CORPUS, readers=earlier)

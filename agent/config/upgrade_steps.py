@@ -1,0 +1,88 @@
+"""What the operator of a site must decide before this release, with its stricter defaults, runs there."""
+
+from collections.abc import Iterator
+
+from agent.config.encryption import find_unencrypted
+from agent.config.field_validators import is_plain_beyond_loopback
+from agent.config.layers import Layers
+from agent.config.release_comments import comment_for_earlier
+from agent.foundation.frozen_struct import Struct
+
+
+class UpgradeStep(Struct):
+    """A changed default that concerns a site."""
+
+    key: str
+    """The setting that settles it."""
+    change: str
+    remedy: str
+    is_required: bool = False
+    """Whether a model or a client would stop without it."""
+
+
+def list_steps(layers: Layers, applications: int) -> list[UpgradeStep]:
+    """Return the steps that are open with these settings and so many applications, the required ones first."""
+    steps = [*_for_clients(layers, applications), *_for_upstreams(layers, applications), *_for_operator(layers)]
+    return sorted(steps, key=lambda step: not step.is_required)
+
+
+def _for_clients(layers: Layers, applications: int) -> Iterator[UpgradeStep]:
+    if refusal := find_unencrypted(layers.settings):
+        yield UpgradeStep(
+            "listen.plain_http",
+            f"the site does not start without TLS: {refusal.why}",
+            f"set up TLS, or add to [listen] the line {comment_for_earlier('plain_http = true')}",
+            is_required=True,
+        )
+    if layers.settings.listen.is_local and ("listen", "http_tokens") not in layers.given:
+        whose = "all requests" if applications else "requests that come through a proxy"
+        yield UpgradeStep(
+            "listen.http_tokens",
+            f"{whose} need a token",
+            'give those clients a token and set http_tokens = "auto" in [listen], or else set it to "never"',
+            is_required=applications > 0,
+        )
+
+
+def _for_upstreams(layers: Layers, applications: int) -> Iterator[UpgradeStep]:
+    for name, part in layers.settings.upstreams.items():
+        is_plain = any(map(is_plain_beyond_loopback, (part.url, *part.more_urls)))
+        if is_plain and (part.key_file or part.key_variable) and not part.plain_http:
+            yield UpgradeStep(
+                f"upstreams.{name}.plain_http",
+                f"the models of upstream {name} stop, because its API key would travel unencrypted",
+                f"use https://, or add to [upstreams.{name}] the line {comment_for_earlier('plain_http = true')}",
+                is_required=True,
+            )
+        if applications > 1 and ("upstreams", name, "shared_cache") not in layers.given:
+            yield UpgradeStep(
+                f"upstreams.{name}.shared_cache",
+                f"a model of upstream {name} serves only one application, unless its server keeps prompt caches apart",
+                f"add to [upstreams.{name}] the line {comment_for_earlier('shared_cache = true')};"
+                " write false for vLLM or SGLang, or if each model has one application",
+                is_required=True,
+            )
+
+
+def _for_operator(layers: Layers) -> Iterator[UpgradeStep]:
+    """These concern only later jobs, rollouts and upgrades."""
+    settings = layers.settings
+    for name, part in settings.datasets.items():
+        if part.privacy.secure_sum is None and ("training", "plain_updates") not in layers.given:
+            yield UpgradeStep(
+                f"datasets.{name}.privacy.secure_sum",
+                f"new jobs on dataset {name} need secure aggregation, and so three sites",
+                f"to allow other jobs, set secure_sum = false in [datasets.{name}.privacy]",
+            )
+        if part.models is None:
+            yield UpgradeStep(
+                f"datasets.{name}.models",
+                f"rollouts test no model's accuracy on dataset {name}",
+                f"if they should, list the models as models in [datasets.{name}]",
+            )
+    if ("upgrades", "needs_consent") not in layers.given:
+        yield UpgradeStep(
+            "upgrades.needs_consent",
+            "later upgrades and `atoll upgrade back` wait for this site's consent",
+            "to let admins run any package as root here, set needs_consent = false in [upgrades]",
+        )
