@@ -12,6 +12,8 @@ DESCRIPTION_BYTES_MAX: Final = 24 << 10
 BACKUPS_MAX: Final = 128
 """Backups of one site at one holder. Their descriptions fit into one reply."""
 
+LACKING_CHARS_MAX: Final = 1000
+
 UnixTime = Annotated[float, Range(0.0, 1e11)]
 Piece = Annotated[bytes, AtMost(CHUNK_BYTES)]
 
@@ -42,6 +44,10 @@ class BackupDescription(Struct):
     """Data sets whose samples were wanted, but may go to no holder."""
     damaged: Annotated[tuple[Name, ...], AtMost(1024)] = ()
     """Data sets whose samples were wanted, but cannot be read."""
+    has_files: bool = False
+    """Whether it has blobs."""
+    lacking: Annotated[str, AtMost(LACKING_CHARS_MAX)] = ""
+    """Names the files that only its site has, and why it lacks them."""
 
 
 class SignedBackup(Struct):

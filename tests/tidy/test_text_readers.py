@@ -93,6 +93,8 @@ MACHINES = {
     "features/backups/cli/recovery/workspace.py": {"Workspace.list_own_datasets", "Workspace.prepare"},
     "daemon/core/witness_record_state.py": {"_read_secret"},
     "drivers/database/former_audit_logs.py": {"_count_entries"},
+    "drivers/database/audit_segments.py": {"read_segment", "set_aside"},
+    "features/backups/cli/backup_blobs.py": {"open_blobs"},
     "drivers/system/former_keys.py": {"read_former_keys"},
     "features/backups/cli/backup_commands.py": {"fetch"},
     "features/backups/cli/backup_writer.py": {"_is_secret"},

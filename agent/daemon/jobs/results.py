@@ -182,8 +182,8 @@ class AdminJobResults:
                 f"the parameters of {machine.job.id} cannot be fetched: {error.what}",
                 why=error.why,
                 mend=(
-                    "start the sites that took part. Backups hold no parameters: if all those sites were restored or"
-                    " recovered, use the files of an earlier atoll job result, or submit the job again"
+                    "start the sites that took part. If all of them have lost their disks, restore a backup from after"
+                    " the job's end, use the files of an earlier atoll job result, or submit the job again"
                 ),
             ) from error
         # The file tells, because an older command drops ``Job.ties_once`` when it pauses the job.

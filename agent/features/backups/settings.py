@@ -54,6 +54,10 @@ class BackupsSection:
     samples: bool = setting(False, FILE_ONLY, is_live=True)
     """Whether the backups have the collected samples and their labels."""
 
+    files_mib: Annotated[int | None, AtLeast(0, high=1 << 30)] = setting(None, ANY_ADMIN, is_live=True, example=2048)
+    """Room in each backup for the results of jobs, and for the models and shared datasets that no other site has, MiB.
+    By default 512, or 16 at a metered site. With `folder`, only the free disk space limits them by default."""
+
     hold_mib: Annotated[int, AtLeast(0, high=1 << 30)] = setting(10_240, ANY_ADMIN, is_live=True)
     """Disk space for the backups of other sites, MiB. One site gets at most half of it. 0: accept none."""
 

@@ -56,7 +56,7 @@ class Standby:
 
     @property
     def copy(self) -> JobValue | None:
-        """The value that this site can supply with all its blobs; a backup has the row, but no blobs."""
+        """The value that this site can supply with all its blobs; a backup may have only the row."""
         copy = self.state.copy
         return copy if copy is not None and all(map(self._context.is_held, copy.blobs)) else None
 

@@ -69,7 +69,7 @@ rounds = 1
 sites_min = 2
 repeat = { labels_new = 20, hours_min = 0 }
 """
-OMITTED = {"only_copies", "only_dataset_copies", "events", "snapshots", "awaited_feedback", "history"}
+OMITTED = {"events", "snapshots", "awaited_feedback", "history"}
 """What every backup leaves out."""
 LINES = {"entrance": [[0.0, 0.5], [1.0, 0.5]]}
 
@@ -240,7 +240,10 @@ class Fleet:
         return self.shop.json("dataset", "show", "notes")["holders"] == ["shop-1"]
 
     def has_only_dataset_copies(self):
-        return self.wait(lambda: self.other.json("dataset", "show", "notes"), "a copy is complete")
+        return self.wait(
+            lambda: self.other.json("dataset", "show", "notes")["copies"][0]["state"] == "complete",
+            "a copy is complete",
+        )
 
     def has_guests(self):
         return self.wait(lambda: self.hub.name in self.other.alive(), "a shop reaches the hub")
@@ -419,7 +422,6 @@ def restore_shop(fleet):
     shop.start().wait_ready()
     fleet.wait(lambda: shop.alive() == {"hub-2", "shop-1", "shop-2"}, "the shop is back")
     assert "refuse this site" not in str(shop.get("/1/status")["reasons"])
-    fleet.push_draft()  # as it says; the oracle comes back from its spare copy
     shop.cli("dataset", "release", "visits")
     fleet.check("restore", said, warned=OMITTED | {"budgets", "audit_log"})
     (row,) = (row for row in shop.json("audit", "report")["access"] if row["action"] == "backed up")

@@ -274,6 +274,7 @@ def test_a_single_site_comes_back_with_its_settings_from_a_backup_made_by_hand()
         shutil.move(site.identity_dir / "operator", folder / "safe")
         site.start().wait_ready()
         token = create_token(site, "till")
+        site.cli("model", "push", str(Path(__file__).parents[3] / "examples/double.onnx"), "--name", "double")
         site.cli("backup", str(folder / "backup"), "--passphrase-file", passphrase)
         lose_disk(site)
         site.config.unlink()
@@ -288,3 +289,5 @@ def test_a_single_site_comes_back_with_its_settings_from_a_backup_made_by_hand()
         assert site.config.read_text() == settings
         assert any("no other site knows of revocations" in line for line in report["check"])
         wait_for(lambda: is_accepted(site, token), 30, "the token works", [site])
+        assert not any("double" in line for line in report["lost"])
+        assert ["model double:1" in str(row["names"]) for row in site.get("/1/blobs")["blobs"]] == [True]

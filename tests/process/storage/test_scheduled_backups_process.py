@@ -118,6 +118,29 @@ def test_a_holder_without_room_is_reported(fleet):
     fleet.bonn.cli("reload")
 
 
+def test_an_only_copy_is_backed_up_within_its_residency_or_named_as_lacking(fleet):
+    hub, file = fleet.hub, fleet.folder / "notes.txt"
+    file.write_text("".join(f"{os.urandom(500).hex()}\n" for _ in range(3000)))
+    hub.cli("dataset", "push", str(file), "--sample", "line", "--sites", "hub", "--residency", "DE")
+    shards = {f"state/blobs/{row['digest']}" for row in hub.get("/1/blobs")["blobs"]}
+
+    def make():
+        made = hub.json("backups", "now")
+        parts = fleet.read_parts(Path(hub.admin.post("/1/backups/fetch", {"id": made["id"]})["file"]))
+        return made["state"], made["held_at"], shards.intersection(parts), made["note"]
+
+    assert make() == ("good", ["bonn"], shards, "")
+    fleet.bonn.configure(fleet.hidden + "[backups]\nhold_mib = 3\n")
+    fleet.bonn.cli("reload")
+    *outcome, note = make()
+    assert outcome == ["at risk", ["bonn", "lyon"], set()]
+    assert "dataset notes" in note
+    assert "do not fit into the room of the holders" in note
+    fleet.bonn.configure(fleet.hidden)
+    fleet.bonn.cli("reload")
+    hub.cli("dataset", "remove", "notes")
+
+
 def test_backups_stay_within_the_residency_of_the_data(fleet):
     dataset = f'[datasets.visits]\npath = "{fleet.folder}/visits"\nresidency = '
     fleet.turn_on(fleet.hub, dataset + '["DE"]')

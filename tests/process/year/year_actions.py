@@ -113,7 +113,7 @@ def add_second_hub(fleet: Fleet) -> None:
 
 
 def restore_hub(fleet: Fleet) -> None:
-    """The backup has neither models nor parameters. It is made last, so that no audit entry may be missing."""
+    """The backup is made last, so that no audit entry may be missing."""
     hub = fleet.hub
     words = str(hub.folder / f"{fleet.count('backups')}.backup"), "--passphrase-file", str(hub.folder / "passphrase")
     hub.stop()

@@ -1,6 +1,7 @@
 """``atoll backup``: one encrypted file with everything needed to restore this site on another machine."""
 
 import argparse
+import errno
 import os
 import shutil
 import sqlite3
@@ -17,16 +18,17 @@ from typing import BinaryIO
 from agent import __version__
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client, config_path, settings
-from agent.cli.shared.output import clean, print_json, size, utc
+from agent.cli.shared.output import abridged, clean, print_json, size, utc
 from agent.cli.shared.passphrase import new_passphrase
 from agent.cli.shared.removal_warnings import holdings_of
 from agent.cli.shared.service_user import account_of, adopt
 from agent.cli.shared.text_files import read_text, unwritable
-from agent.config.holding_kinds import KINDS, LABELS
+from agent.config.holding_kinds import KINDS, LABELS, ONLY_COPIES, ONLY_DATASET_COPIES
 from agent.config.read import FILE_BYTES_MAX
 from agent.config.settings import SiteSettings
 from agent.daemon.state.store_interface import LabelFilter
 from agent.daemon.state.stores import BACKED_UP, get_dataset_store, list_backed_up_stores, require_readable
+from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.deferred_audit_entries import defer_entry
 from agent.drivers.database.sqlite_files import DamagedContent, check_pages, is_empty, open_copy
 from agent.drivers.system import keystore
@@ -35,15 +37,18 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.system.file_locks import FileLock
 from agent.drivers.system.state_files import open_replacement
 from agent.drivers.system.tensor_meaning_files import list_memories
+from agent.features.backups.cli.backup_blobs import open_blobs
 from agent.features.backups.cli.backup_file import BEFORE_KEYS, SETTINGS, STATE, read_backup, write_backup
-from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
-from agent.foundation.ids import SiteId, short
+from agent.features.backups.logic.answers import BackupFiles
+from agent.foundation.errors import Busy, Corruption, NotFound, RemoteFault, Unreachable, UsageError
+from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.logic.audit.sample_access import access_decision
 from agent.wire.answers.blobs import DatabaseCopy
 from agent.wire.answers.holdings import HoldingRow
 
 BACKUP = "the backup"
+TITLES_SHOWN_MAX = 20
 _SCHEMA = slice(60, 64)
 """Where SQLite's file format has the database's own version (sqlite.org/fileformat2.html, section 1.3)."""
 
@@ -57,6 +62,9 @@ class Contents:
     datasets: Sequence[str]
     is_kept: LabelFilter | None = None
     """Selects the records of the stores that can leave some out. None keeps all."""
+    blobs: Sequence[Digest] = ()
+    has_only_copies: bool = False
+    """Whether ``blobs`` has all that no other site has."""
 
 
 def back_up(args: argparse.Namespace) -> int:
@@ -69,27 +77,49 @@ def back_up(args: argparse.Namespace) -> int:
     if args.with_samples:
         require_readable(found.state_dir, [StateFolder.SAMPLES], "leave out --with-samples")
     samples = get_dataset_store().list_datasets(found.samples_dir) if args.with_samples else []
-    omitted = [row for row in _holdings(args, found) if not (args.with_samples and row.kind == LABELS.name)]
+    titles, blobs = ([], []) if args.without_files else _list_files(args, found)
+    included = {LABELS.name} if args.with_samples else set()
+    if not args.without_files:
+        included |= {ONLY_COPIES.name, ONLY_DATASET_COPIES.name}
+    omitted = [row for row in _holdings(args, found) if row.kind not in included]
     for dataset in samples:
         _record_access(args, found, keys.site, dataset)
-    contents = Contents(config_path(args), list_identity_files(found), samples)
+    contents = Contents(config_path(args), list_identity_files(found), samples, None, blobs, not args.without_files)
     about = write_site(args.file, found, admin_client(args), contents, passphrase)
     names = [str(path.relative_to(found.identity_dir)) for path in contents.identity_files]
     written = args.file.stat().st_size
+    if damaged := about["damaged_files"]:
+        print(
+            f"atoll: WARNING: the backup lacks {len(damaged)} damaged files, so keep your last backup too;"
+            " atoll blobs verify names them",
+            file=sys.stderr,
+        )
     if args.json:
-        print_json({"file": str(args.file), "bytes": written, **about, "identity": names, "omits": omitted})
-        return 0
+        listed = {"identity": names, "files": titles, "omits": omitted}
+        print_json({"file": str(args.file), "bytes": written, **about, **listed})
+        return 1 if damaged else 0
     print(f"{about['name']} ({short(keys.site)}) is in {args.file}: {size(written)}, read back and verified")
     kept = {"admin.key": "an admin key", "operator/root.key": "the cluster's root key"}
     more = [text for name, text in kept.items() if name in names]
     print(f"contains   settings, keys, database and audit log{''.join(f', {secret}' for secret in more)}")
     if samples:
         print(f"contains   the samples of {', '.join(samples)}; `atoll dataset forget` cannot reach this copy")
+    if titles:
+        print(f"contains   the files of {clean(abridged(titles, TITLES_SHOWN_MAX))}")
     for row in omitted:
         print(f"omits      {clean(row.text)}")
-    print("omits      the files of datasets, and other files that the settings refer to")
+    print("omits      the files of private datasets, and other files that the settings refer to")
     print("next       store the file and its passphrase separately; atoll restore FILE brings the site back")
-    return 0
+    return 1 if damaged else 0
+
+
+def _list_files(args: argparse.Namespace, found: SiteSettings) -> tuple[list[str], list[Digest]]:
+    """Return the blobs for the backup, and what they belong to. Unless the agent can choose, that is all of them."""
+    with suppress(Unreachable, NotFound, UsageError, RemoteFault):
+        files = BackupFiles.read(admin_client(args).get("/1/backups/files"))
+        return files.titles, [Digest(bytes.fromhex(digest)) for digest in files.digests]
+    blobs = BlobStore(found.blobs_dir).list()
+    return ["all models, jobs and shared datasets here, as no agent says which have other copies"] * bool(blobs), blobs
 
 
 def write_site(
@@ -100,7 +130,7 @@ def write_site(
     secret: str | BackupKey,
     recipients: Sequence[str] = (),
 ) -> Json:
-    """Write a backup as ``write_backup`` does, read it again, and return what its ``backup.json`` says."""
+    """Write a backup as ``write_backup`` does, read it again, and return its ``backup.json`` and damaged files."""
     keys = keystore.load(found.identity_dir)
     require_readable(found.state_dir, BACKED_UP, "use a program with all features, or move that file away")
     stores = {store.entry: store for store in list_backed_up_stores() if (found.state_dir / store.entry).exists()}
@@ -116,9 +146,12 @@ def write_site(
         "has_tensor_meanings": bool(memories),
         "has_usage": StateFile.USAGE in stores,
         "has_keys": found.identity_dir / "site.key" in contents.identity_files,
+        "has_files": bool(contents.blobs),
+        "has_only_copies": contents.has_only_copies,
     }
+    damaged: list[Digest] = []
     # The file gets its name last: the database's files are checked when ``stack`` is left.
-    with _new_file(target) as file, ExitStack() as stack:
+    with _new_file(target, contents) as file, ExitStack() as stack:
         database = stack.enter_context(_database(client, found))
         others = [path for path in (found.audit_journal, *contents.identity_files) if path.exists()]
         copies = {
@@ -143,8 +176,9 @@ def write_site(
             for path, file in get_dataset_store().open_copies(found, dataset)
         )
         of_tensors = _open_in_turn(found, memories)
-        _check(file, secret, write_backup(file, secret, about, chain(parts, of_tensors, of_samples), recipients))
-    return about
+        everything = chain(parts, of_tensors, of_samples, open_blobs(found.blobs_dir, contents.blobs, damaged))
+        _check(file, secret, write_backup(file, secret, about, everything, recipients))
+    return {**about, "damaged_files": [digest.hex() for digest in damaged]}
 
 
 def _open_in_turn(found: SiteSettings, paths: Collection[Path]) -> Iterator[tuple[str, BinaryIO]]:
@@ -186,13 +220,16 @@ def list_identity_files(found: SiteSettings) -> list[Path]:
 
 
 @contextmanager
-def _new_file(path: Path) -> Iterator[BinaryIO]:
+def _new_file(path: Path, contents: Contents) -> Iterator[BinaryIO]:
     """A file that gets its name when it is complete and on disk; nothing is left of it otherwise."""
     try:
         with open_replacement(path) as file:
             yield file
     except OSError as error:
-        raise unwritable(path, error, "name another file") from error
+        mend = "name another file"
+        if contents.blobs and error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+            mend = "name a file on a larger disk; --without-files leaves out models, results and shared datasets"
+        raise unwritable(path, error, mend) from error
 
 
 def _check(file: BinaryIO, secret: str | BackupKey, count: int) -> None:

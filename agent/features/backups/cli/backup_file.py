@@ -3,7 +3,8 @@
 ===============  =====================================================================
 ``backup.json``  version of this format, of Atoll and of the database; site; time
 ``atoll.toml``   the site's settings
-``state/``       database, audit journal, keys, certificates, totals, usage and meanings of tensors; samples if chosen
+``state/``       database, audit journal, keys, certificates, totals, usage, meanings of tensors, and samples
+``state/blobs/`` files of models, jobs and shared datasets, each under its digest
 ===============  =====================================================================
 
 A scheduled backup is encrypted to public keys instead of a passphrase, and lacks the keys that can sign.
@@ -37,9 +38,12 @@ FORMAT_WITH_DATA = 2
 """With samples, or totals of streams. Earlier releases refuse it as newer, and still restore a backup without them."""
 FORMAT_WITH_TENSORS = 3
 """With the meanings of tensors or with usage, which 0.4 would take for damage."""
+FORMAT_WITH_FILES = 4
+"""With blobs, which 0.6 would take for damage."""
 ABOUT = "backup.json"
 SETTINGS = "atoll.toml"
 STATE = "state/"
+BLOBS = f"{STATE}blobs/"
 BEFORE_KEYS = ("totals.db",)
 """The stores that come before the audit journal and the keys in the archive; the others follow them."""
 ABOUT_BYTES_MAX = 1 << 16
@@ -47,7 +51,8 @@ KEY_FILE_BYTES_MAX = 1 << 16
 """Hundreds of keys; refuses another file given by mistake."""
 
 _STATE_FILE = re.compile(
-    r"state/(atoll\.db(-wal)?|(totals|usage)\.db|audit\.journal|(identity|samples|tensor-meanings)(/[^/.][^/]*)+)"
+    r"state/(atoll\.db(-wal)?|(totals|usage)\.db|audit\.journal|blobs/[0-9a-f]{64}"
+    r"|(identity|samples|tensor-meanings)(/[^/.][^/]*)+)"
 )
 """Files that may be unpacked. None is outside the state folder, whoever made the archive."""
 _MADE_AT_MAX = 1e11
@@ -90,6 +95,8 @@ def write_backup(
     form = FORMAT_WITH_DATA if about.get("samples") or about.get("has_totals") else FORMAT
     if about.get("has_tensor_meanings") or about.get("has_usage"):
         form = FORMAT_WITH_TENSORS
+    if about.get("has_files"):
+        form = FORMAT_WITH_FILES
     head = io.BytesIO(json.dumps({"format": form, **about}).encode())
     encrypting = (
         closing(EncryptedWriter(file, secret))
@@ -162,12 +169,12 @@ def read_about(part: Part, database: int) -> dict[str, Any]:
         about: dict[str, Any] = json.loads(part.read(ABOUT_BYTES_MAX))
     match about:
         case {"format": int(form), "database": int(schema), "atoll": version} if (
-            form > FORMAT_WITH_TENSORS or schema > database
+            form > FORMAT_WITH_FILES or schema > database
         ):
             raise Refused(
                 f"the backup was made by a newer Atoll ({version})",
                 why=f"its format is {form} and its database {schema};"
-                f" this version knows {FORMAT_WITH_TENSORS} and {database}",
+                f" this version knows {FORMAT_WITH_FILES} and {database}",
                 mend=f"install Atoll {version} or a newer one, then restore it",
             )
         case {"format": int(), "database": int(), "atoll": _, "name": str(), "site": str(), "made_at": at} if (

@@ -15,6 +15,7 @@ from agent.drivers.system.age_keys import BackupKey
 from agent.features.backups.cli.backup import Contents, list_identity_files, write_site
 from agent.features.backups.logic.backup_order import BackupOrder, BackupWritten
 from agent.foundation.errors import AtollError, ConfigError
+from agent.foundation.ids import Digest
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.residency_matching import is_within
 
@@ -40,10 +41,10 @@ def write_ordered(order: BackupOrder) -> BackupWritten:
         return is_allowed
 
     files = [path for path in list_identity_files(settings) if not _is_secret(path, settings.identity_dir)]
-    contents = Contents(config, files, order.datasets, is_kept)
+    contents = Contents(config, files, order.datasets, is_kept, [*map(Digest, order.blobs)], order.has_only_copies)
     client = AdminClient(Path(order.socket))
     about = write_site(Path(order.file), settings, client, contents, BackupKey.generate(), order.recipients)
-    return BackupWritten(about["made_at"], has_labelled_usage)
+    return BackupWritten(about["made_at"], has_labelled_usage, len(about["damaged_files"]))
 
 
 def _is_secret(path: Path, identity_dir: Path) -> bool:

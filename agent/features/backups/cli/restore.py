@@ -20,7 +20,7 @@ from agent.cli.shared.service_user import adopt
 from agent.cli.shared.text_files import create_private, read_text, unreadable
 from agent.cli.site.new_site_files import keep_root_certificate, make_state_dir, require_stopped, write_new_settings
 from agent.cli.site.packaged_service import is_packaged
-from agent.config.holding_kinds import AUDIT_LOG, KINDS, LOCAL_MODELS
+from agent.config.holding_kinds import AUDIT_LOG, KINDS, LOCAL_MODELS, ONLY_COPIES, ONLY_DATASET_COPIES
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
 from agent.daemon.state.stores import RESTORED, get_dataset_store, list_backed_up_stores, require_readable
@@ -34,6 +34,7 @@ from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.tensor_meaning_files import restore_memories
 from agent.features.backups.cli.backup import BACKUP
+from agent.features.backups.cli.backup_blobs import restore_blobs
 from agent.features.backups.cli.backup_file import STATE, Part, read_about, read_backup
 from agent.features.backups.cli.restored_audit_log import copy_later_entries, keep_audit_log
 from agent.foundation.errors import ConfigError, Corruption, UsageError
@@ -83,16 +84,7 @@ def restore(args: argparse.Namespace) -> int:
             about["audit_log_kept"] = keep_audit_log(staged, found, keys.site)
             for folder, _, _ in os.walk(staged):
                 synced(Path(folder))
-            erased = get_dataset_store().restore(staged_samples, found.samples_dir)
-            about["samples_kept"] = [
-                name for name in get_dataset_store().list_datasets(found.samples_dir) if name not in erased
-            ]
-            about["samples_restored"] = [*erased]
-            about["samples_locked"] = [name for name, count in erased.items() if count is None]
-            about["samples_erased"] = {name: count for name, count in erased.items() if count is not None}
-            for store in list_backed_up_stores():
-                about[store.name] = store.restore(staged / store.entry, found.state_dir / store.entry)
-            restore_memories(staged / found.tensors_dir.name, found.tensors_dir)
+            about |= _restore_stores(staged, found)
             former = move_site(staged, found)
         except OSError as error:
             raise ConfigError(
@@ -108,6 +100,24 @@ def restore(args: argparse.Namespace) -> int:
     _print_result(args, about, found, former, None if is_new else text)
     _warn_if_token_is_needed(args, keys)
     return 0
+
+
+def _restore_stores(staged: Path, found: SiteSettings) -> dict[str, Any]:
+    """Join what the backup has beside its keys and database with what is here; return the keys for ``--json``."""
+    samples = get_dataset_store()
+    erased = samples.restore(staged / found.samples_dir.name, found.samples_dir)
+    outcome: dict[str, Any] = {
+        "samples_kept": [name for name in samples.list_datasets(found.samples_dir) if name not in erased],
+        "samples_restored": [*erased],
+        "samples_locked": [name for name, count in erased.items() if count is None],
+        "samples_erased": {name: count for name, count in erased.items() if count is not None},
+    }
+    for store in list_backed_up_stores():
+        outcome[store.name] = store.restore(staged / store.entry, found.state_dir / store.entry)
+    restore_memories(staged / found.tensors_dir.name, found.tensors_dir)
+    outcome["files_kept"] = bool(LOCAL_MODELS.files(found))
+    outcome["files_restored"] = restore_blobs(staged, found.blobs_dir)
+    return outcome
 
 
 def _warn_if_token_is_needed(args: argparse.Namespace, keys: SiteKeys) -> None:
@@ -233,11 +243,14 @@ def _print_result(
         beside = config.with_name(f"{config.name}.restored")
         beside.write_text(settings, encoding="utf-8")
     # The site may have got things after the backup, so only files that are here now rule out a loss.
-    lacking = (
-        kind for kind in KINDS.values() if not (about["audit_log_kept"] if kind is AUDIT_LOG else kind.files(found))
-    )
+    is_back = {
+        AUDIT_LOG: about["audit_log_kept"],
+        LOCAL_MODELS: about["files_kept"],
+        **dict.fromkeys((ONLY_COPIES, ONLY_DATASET_COPIES), about["files_kept"] or about.get("has_only_copies")),
+    }
+    lacking = (kind for kind in KINDS.values() if not is_back.get(kind, kind.files(found)))
     not_back = [kind.row("restore") for kind in lacking if kind.restore.text]
-    if found.membership.link == "metered" and found.membership.transfers and not LOCAL_MODELS.files(found):
+    if found.membership.link == "metered" and found.membership.transfers and not about["files_kept"]:
         print(
             "atoll: this metered site fetches the models of its streams immediately, and other models only at"
             f" {found.membership.transfers}; once it runs, `atoll model load NAME` fetches one earlier",
@@ -292,5 +305,7 @@ def _print_kept(about: dict[str, Any], found: SiteSettings) -> None:
     for store in list_backed_up_stores():
         if about[store.name]:
             print(f"{store.name:<10} {clean(about[store.name])}")
+    if about["files_restored"]:
+        print(f"files      {about['files_restored']:,} of models, jobs and shared datasets are back")
     if about["audit_log_kept"]:
         print("audit log  it keeps the entries that this machine has written since the backup")

@@ -14,16 +14,18 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
+from agent.features.backups.daemon.file_search import list_file_groups
 from agent.features.backups.drivers.backup_folder import BackupFolder, StoredBackup, compute_digest
 from agent.features.backups.logic.backup_order import BackupOrder, BackupWritten
 from agent.features.backups.logic.backup_plan import Holder
 from agent.features.backups.logic.backup_signing import Backup, sign_backup
+from agent.features.backups.logic.file_selection import FileSelection, select_files
 from agent.features.backups.settings import BackupsSection
-from agent.foundation.disk_space import RESERVE_BYTES
+from agent.foundation.disk_space import FREE_BYTES_MIN, RESERVE_BYTES
 from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.state_entries import StateFolder
 from agent.logic.audit.sample_access import access_decision
-from agent.wire.backup_messages import BackupDescription, SampleSet
+from agent.wire.backup_messages import LACKING_CHARS_MAX, BackupDescription, SampleSet
 from agent.wire.membership_records import CertificateChain
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -31,6 +33,9 @@ WRITE_S_MAX: Final = 4 * 3600.0
 """Enough for 100 GB on a slow disk."""
 HOLDERS_TRIED_MAX: Final = 8
 """Sites that are offered a backup in one attempt: the most copies, and some spare ones."""
+FILES_MIB: Final = 512
+"""Every backup is a full one, and a holder has 5 GiB for the seven of one site."""
+METERED_FILES_MIB: Final = 16
 
 
 class BackupMaker:
@@ -48,7 +53,7 @@ class BackupMaker:
         return next((stored for stored in own if stored.is_intact(rereads=rereads)), None)
 
     async def make(
-        self, began_at: float, terms: bytes, holders: Sequence[Holder], *, has_residency: bool
+        self, began_at: float, terms: bytes, holders: Sequence[Holder], *, has_residency: bool, with_files: bool = True
     ) -> StoredBackup:
         """Make a backup that the first of ``holders`` may get. Without any, it is for a folder and has everything."""
         core, settings = self._core, self._core.settings
@@ -61,7 +66,11 @@ class BackupMaker:
             wanted, damaged = await asyncio.to_thread(get_dataset_store().list_sample_sets, settings.samples_dir)
         samples, places = await self._choose_samples(wanted, holders)
         datasets = tuple(sample_set.dataset for sample_set in samples)
-        draft = await asyncio.to_thread(self._prepare_draft, datasets)
+        draft, spare_bytes = await asyncio.to_thread(self._prepare_draft, datasets)
+        room = self._find_room(spare_bytes) if with_files else (0, "the room of the holders (backups.hold_mib)")
+        files = await self._choose_files(room, [holder for holder in holders if holder.place in places])
+        if files.has_residency:
+            places = files.places
         for dataset in datasets:
             decision = access_decision(dataset, "backed up", "the schedule of backups", core.site.me)
             await self._audit.write(decision, int(wall_s() * 1000))
@@ -74,6 +83,8 @@ class BackupMaker:
             datasets=datasets,
             places=tuple(sorted(places)),
             groups=core.site.trust.groups,
+            blobs=tuple(files.sizes),
+            has_only_copies=not files.lacking,
         )
         outcome = await run_process_async(
             module_command("agent.features.backups.cli.backup_writer"), WRITE_S_MAX, stdin=pack(order)
@@ -87,8 +98,10 @@ class BackupMaker:
             if await get_dataset_store().select_places(core, dataset, places) != places:
                 raise Busy("the residency of the samples has changed during the backup")
 
+        if written.damaged_files:
+            files.lacking.insert(0, f"{written.damaged_files} damaged files (atoll blobs verify names them)")
         keys = self._keys()
-        is_restricted = has_residency or bool(samples) or written.has_labelled_usage
+        is_restricted = has_residency or bool(samples) or files.has_residency or written.has_labelled_usage
         description = BackupDescription(
             digest=await asyncio.to_thread(compute_digest, draft),
             size_bytes=(await asyncio.to_thread(draft.stat)).st_size,
@@ -99,6 +112,8 @@ class BackupMaker:
             places=tuple(sorted({keys.identity.claims.jurisdiction, *places})) if is_restricted else (),
             omitted=tuple(sample_set.dataset for sample_set in wanted if sample_set not in samples),
             damaged=tuple(damaged),
+            has_files=bool(files.sizes),
+            lacking=files.describe_lacking()[:LACKING_CHARS_MAX],
         )
         signed = sign_backup(description, core.signer.sign, CertificateChain(keys.chain))
         return await asyncio.to_thread(self._replace_former, Backup(description, keys.identity, signed), draft)
@@ -118,8 +133,29 @@ class BackupMaker:
                 holders = [holder for holder in holders if holder.place in places]
         return included, {holder.place for holder in holders[:HOLDERS_TRIED_MAX]}
 
-    def _prepare_draft(self, datasets: Sequence[str]) -> Path:
-        """A backup must not fill the disk on which the site runs."""
+    def _find_room(self, spare_bytes: int) -> tuple[int, str]:
+        """Return the bytes that files may take, and what limits them."""
+        part = self._core.settings.get_section(BackupsSection)
+        # The site keeps this backup while it writes the next.
+        rooms = [(max(0, spare_bytes - FREE_BYTES_MIN) // 2, "the free space of this site's disk")]
+        if part.files_mib is not None:
+            rooms.append((part.files_mib << 20, "backups.files_mib"))
+        elif not part.folder:
+            rooms.append(((METERED_FILES_MIB if self._is_metered() else FILES_MIB) << 20, "backups.files_mib"))
+        return min(rooms)
+
+    def _is_metered(self) -> bool:
+        return self._core.site.swim.is_metered and not self._core.settings.get_section(BackupsSection).folder
+
+    async def _choose_files(self, room: tuple[int, str], holders: Sequence[Holder]) -> FileSelection:
+        """A residency must not restrict the backup to holders that are off."""
+        groups = await list_file_groups(self._core)
+        wanted = [group for group in groups if group.is_only_copy or not self._is_metered()]
+        running = [holder for holder in holders if holder.is_alive] or holders
+        return select_files(wanted, *room, {holder.place for holder in running}, self._core.site.trust.groups)
+
+    def _prepare_draft(self, datasets: Sequence[str]) -> tuple[Path, int]:
+        """Return its path, and the bytes that stay free. A backup must not fill the disk on which the site runs."""
         settings = self._core.settings
         self._folder.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         draft = self._folder.path / "draft"
@@ -131,10 +167,10 @@ class BackupMaker:
         files += [settings.state_dir / store.entry for store in list_backed_up_stores()]
         files += [path for dataset in datasets for path in (settings.samples_dir / dataset).rglob("*")]
         needed_bytes = RESERVE_BYTES + sum(map(_measure_file, files))
-        if shutil.disk_usage(self._folder.path).free < needed_bytes:
+        if (free_bytes := shutil.disk_usage(self._folder.path).free) < needed_bytes:
             mend = f"make {needed_bytes >> 20} MiB free at {settings.state_dir}"
             raise StoreFault("there is no room to write a backup", mend=mend)
-        return draft
+        return draft, free_bytes - needed_bytes
 
     def _replace_former(self, backup: Backup, draft: Path) -> StoredBackup:
         newest = self._folder.complete(backup, draft)

@@ -44,6 +44,7 @@ DORMANT: Final = Dormant(
     routes=[
         web.get("/1/backups", WAKE),
         PageRoute("viewer", web.get("/1/backups/fleet", WAKE)),
+        web.get("/1/backups/files", WAKE),
         web.post("/1/backups/now", WAKE),
         web.post("/1/backups/fetch", WAKE),
     ],

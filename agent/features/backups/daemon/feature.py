@@ -23,7 +23,7 @@ from agent.features.backups.daemon.backup_status import BackupStatus
 from agent.features.backups.daemon.dormant import VIEWS
 from agent.features.backups.daemon.fleet_report import list_last_backups, tell_last_backup
 from agent.features.backups.daemon.held_backups import HeldBackups
-from agent.features.backups.logic.answers import BackupList, FetchedBackup, MadeBackup
+from agent.features.backups.logic.answers import BackupFiles, BackupList, FetchedBackup, MadeBackup
 from agent.features.backups.settings import BackupsSection
 from agent.foundation.errors import NotFound, Refused
 from agent.foundation.ids import ID_BYTES
@@ -101,6 +101,13 @@ class AdminBackups:
             self._schedule.check_soon()  # the doctor must not go on naming a copy that this list lacks
         return BackupList(backups=[entry.row() for entry in found], unanswered=unanswered)
 
+    async def _list_files(self) -> BackupFiles:
+        from agent.features.backups.daemon.file_search import list_file_groups  # noqa: PLC0415 - loaded on first use
+
+        groups = await list_file_groups(self._core)
+        digests = {digest.hex() for group in groups for digest in group.sizes}
+        return BackupFiles(titles=sorted({group.title for group in groups}), digests=sorted(digests))
+
     async def _back_up_now(self) -> MadeBackup:
         if self._schedule is None or not self._core.settings.get_section(BackupsSection).recipients:
             raise Refused(
@@ -142,6 +149,9 @@ class AdminBackups:
         async def list_fleet(request: web.Request) -> web.StreamResponse:
             return await answer_slowly(request, list_last_backups(self._core))
 
+        async def list_files(request: web.Request) -> web.StreamResponse:
+            return await answer_slowly(request, self._list_files())
+
         async def back_up_now(request: web.Request) -> web.StreamResponse:
             return await answer_slowly(request, self._back_up_now())
 
@@ -152,6 +162,7 @@ class AdminBackups:
         return [
             web.get("/1/backups", list_own),
             PageRoute("viewer", web.get("/1/backups/fleet", open_to_members(list_fleet))),
+            web.get("/1/backups/files", list_files),
             web.post("/1/backups/now", back_up_now),
             web.post("/1/backups/fetch", fetch),
         ]

@@ -39,6 +39,9 @@ T = TypeVar("T")
 
 UNDER_WAY_MAX: Final = 32
 """Calls that wait for the disk, each with a piece in memory. A site that is declined tries again."""
+DISK_FULL: Final = "its disk is too full"
+NO_ROOM: Final = "leaves no room"
+"""Senders of every release recognize these two in a refusal, so they must not change."""
 DAY_S: Final = 86_400
 DRAFT_KEPT_S: Final = 7 * DAY_S
 ABANDONED_AFTER_S: Final = 400 * DAY_S
@@ -112,7 +115,7 @@ class HeldBackups:
         self._folder.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             if shutil.disk_usage(self._folder.path).free - (size_bytes - offset) < FREE_BYTES_MIN:
-                raise Refused("its disk is too full")  # noqa: TRY301 - every refusal discards the draft
+                raise Refused(DISK_FULL)  # noqa: TRY301 - every refusal discards the draft
             if not offset:
                 self._plan_room(backup)
             received_bytes = self._folder.append(backup, offset, piece)
@@ -139,7 +142,7 @@ class HeldBackups:
         quota_bytes = hold_mib << 20
         displaced = make_room(own, backup.description, min(quota_bytes // 2, quota_bytes - others_bytes))
         if displaced is None:
-            raise Refused(f"its backups.hold_mib of {hold_mib} leaves no room")
+            raise Refused(f"its backups.hold_mib of {hold_mib} {NO_ROOM}")
         return [own[description] for description in displaced]
 
     def _list_for(self, caller: Identity) -> list[StoredBackup]:

@@ -8,9 +8,10 @@ import asyncio
 import hmac
 import logging
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -25,6 +26,7 @@ from agent.features.backups.daemon.backup_creation import HOLDERS_TRIED_MAX, Bac
 from agent.features.backups.daemon.backup_metadata import BackupMetadata, save_memory
 from agent.features.backups.daemon.backup_status import BackupStatus, Round, judge
 from agent.features.backups.daemon.destinations import Destination, OperatorFolder, OtherSite
+from agent.features.backups.daemon.held_backups import DISK_FULL, NO_ROOM
 from agent.features.backups.daemon.residency import list_labels
 from agent.features.backups.daemon.search import search_backups
 from agent.features.backups.drivers.backup_folder import StoredBackup
@@ -153,11 +155,11 @@ class BackupSchedule:
             self._remark_on_samples_left_out(outcome)
         labels = self._labels = await list_labels(core)
         holders: list[Holder] = []
-        destinations: list[Destination] = []
+        folders: list[Destination] = []
         if settings.folder:
             folder = await self._check_folder(outcome, settings.folder)
             outcome.held[folder] = await folder.list_backups(reread)
-            destinations = [folder]
+            folders = [folder]
         else:
             holders = self._choose_holders(outcome)
 
@@ -169,14 +171,21 @@ class BackupSchedule:
         if is_closed:
             self._note_waiting(outcome, newest, terms)
             return
+        make = partial(self._maker.make, self._memory.began_at, terms, holders, has_residency=bool(labels))
         if newest is None or is_ordered or self._is_due(newest.backup, terms, holders):
-            newest = await self._maker.make(self._memory.began_at, terms, holders, has_residency=bool(labels))
-        outcome.newest = newest.backup
-        if holders:
-            allowed = _holders_within_residency(holders, newest.backup)
-            outcome.copies_wanted = min(settings.copies, len(allowed))
-            destinations = [OtherSite(core, holder.site) for holder in allowed[:HOLDERS_TRIED_MAX]]
-        await self._deliver(outcome, newest, destinations, is_ordered=is_ordered)
+            newest = await make()
+        await self._deliver(outcome, newest, folders or self._address(outcome, newest, holders), is_ordered=is_ordered)
+        if _is_too_large(outcome, newest.backup):  # the database must not go without a backup because of the files
+            outcome.failures.clear()
+            newest = await make(with_files=False)
+            await self._deliver(outcome, newest, self._address(outcome, newest, holders), is_ordered=is_ordered)
+        outcome.warnings += _describe_omissions(newest.backup)
+
+    def _address(self, outcome: Round, newest: StoredBackup, holders: Sequence[Holder]) -> list[Destination]:
+        """Return the sites to which the backup may be offered, and note how many are to take it."""
+        allowed = [holder for holder in holders if is_within(holder.place, newest.backup.description.places, ())]
+        outcome.copies_wanted = min(self._core.settings.get_section(BackupsSection).copies, len(allowed))
+        return [OtherSite(self._core, holder.site) for holder in allowed[:HOLDERS_TRIED_MAX]]
 
     def _remark_on_samples_left_out(self, outcome: Round) -> None:
         datasets = self._core.settings.datasets
@@ -274,7 +283,7 @@ class BackupSchedule:
     async def _deliver(
         self, outcome: Round, newest: StoredBackup, destinations: Sequence[Destination], *, is_ordered: bool
     ) -> None:
-        backup = newest.backup
+        backup = outcome.newest = newest.backup
         failures = []
         copies = len(set(outcome.find_holders(backup)).intersection(destinations))
         has_sent = False
@@ -298,11 +307,6 @@ class BackupSchedule:
         if copies:
             await self._drop_surplus(outcome, backup, has_sent=has_sent)
             await self._remember_holders(outcome)
-        if backup.description.omitted:
-            names = ", ".join(backup.description.omitted)
-            outcome.warnings.append(f"it lacks the samples of {names}, whose residency allows no site that can hold it")
-        if names := ", ".join(backup.description.damaged):
-            outcome.warnings.append(f"it lacks the samples of {names}, which are damaged; see docs/operate/recover.md")
 
     async def _send(self, stored: StoredBackup, destination: Destination, *, is_ordered: bool) -> None:
         """Continue where an earlier attempt has ended."""
@@ -375,5 +379,16 @@ class BackupSchedule:
             self._memory = memory
 
 
-def _holders_within_residency(holders: Sequence[Holder], backup: Backup) -> list[Holder]:
-    return [holder for holder in holders if is_within(holder.place, backup.description.places, ())]
+def _is_too_large(outcome: Round, backup: Backup) -> bool:
+    lacks_room = any(failure.endswith((DISK_FULL, NO_ROOM)) for failure in outcome.failures)
+    return lacks_room and backup.description.has_files and not outcome.find_holders(backup)
+
+
+def _describe_omissions(backup: Backup) -> Iterator[str]:
+    description = backup.description
+    if names := ", ".join(description.omitted):
+        yield f"it lacks the samples of {names}, whose residency allows no site that can hold it"
+    if names := ", ".join(description.damaged):
+        yield f"it lacks the samples of {names}, which are damaged; see docs/operate/recover.md"
+    if description.lacking:
+        yield f"it lacks what only this site has: {description.lacking}; `atoll backup FILE` has no limit"

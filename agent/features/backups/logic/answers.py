@@ -50,3 +50,11 @@ class FetchedBackup(HeldBackup):
 
     signed: str
     """Its packed description in hexadecimal."""
+
+
+class BackupFiles(JsonObject):
+    """The blobs that belong into a backup of this site."""
+
+    titles: list[str]
+    """The models, jobs and shared datasets that they belong to."""
+    digests: list[str]

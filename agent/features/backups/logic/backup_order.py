@@ -19,6 +19,9 @@ class BackupOrder:
     places: tuple[str, ...]
     """Where the backup is to go. Usage that may not be in all of them is left out."""
     groups: tuple[Group, ...]
+    blobs: tuple[bytes, ...] = ()
+    has_only_copies: bool = False
+    """Whether ``blobs`` has all that no other site has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,3 +30,4 @@ class BackupWritten:
 
     made_at: float
     has_labelled_usage: bool
+    damaged_files: int

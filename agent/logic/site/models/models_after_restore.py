@@ -1,6 +1,6 @@
 """Chooses the models that a restored site fetches at once, also outside its hours for transfers.
 
-A backup has no model files, so the streams of a metered site would be blind until the night.
+A backup lacks the model files that other sites have, so the streams of a metered site would be blind until the night.
 """
 
 from collections.abc import Collection, Sequence

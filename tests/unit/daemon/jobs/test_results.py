@@ -118,7 +118,7 @@ def test_parameters_are_given_as_they_are_and_the_model_is_made(world: World) ->
         ({"value": None}, NotFound, "has no result; it ended before its first round"),
         ({"may_hold": False}, Refused, "may not be at this site"),
         ({"value": ended(Digest(b"\7" * 32))}, Unreachable, "no other site is alive"),
-        ({"value": ended(Digest(b"\7" * 32))}, Unreachable, "Backups hold no parameters"),
+        ({"value": ended(Digest(b"\7" * 32))}, Unreachable, "restore a backup from after"),
     ],
 )
 def test_what_cannot_be_had_says_why(

@@ -234,7 +234,7 @@ class Recovery:
             )
         report.lost += await list_lost_models(core, self.workspace.settings, self._sources)
         if all(source.origin for source in self._sources):  # else its own disk is left
-            describe_jobs(core, report)
+            describe_jobs(core, self._sources, report)
         if self._args.without_backup:
             report.check.append(
                 "if atoll backups list shows a backup from before the loss, a second recovery adds it within 90 days"

@@ -25,6 +25,7 @@ from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.former_keys import keep_former_key
 from agent.drivers.system.state_files import read_owner, replace_file, sync_path
 from agent.drivers.system.tensor_meaning_files import restore_memories
+from agent.features.backups.cli.backup_blobs import restore_blobs
 from agent.features.backups.cli.recovery.database import add_mesh, add_state, opened
 from agent.features.backups.cli.recovery.report import Report, list_changed_settings, listed
 from agent.features.backups.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret
@@ -94,7 +95,7 @@ async def _stage_database(
 
 
 def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Report) -> None:
-    """Add the backups' samples, totals, usage and meanings of tensors to those on this machine."""
+    """Add the backups' samples, files, totals, usage and meanings of tensors to those on this machine."""
     settings = workspace.settings
     for backup in backups:
         require_readable(backup.folder, RESTORED, "recover the site with a program that has all features")
@@ -130,6 +131,8 @@ def _restore_other_stores(backup: Source, settings: SiteSettings, report: Report
         if outcome := store.restore(backup.folder / store.entry, settings.state_dir / store.entry):
             report.restored.append(f"{store.title}: {outcome}")
     restore_memories(backup.folder / StateFolder.TENSOR_MEANINGS, settings.tensors_dir)
+    if count := restore_blobs(backup.folder, settings.blobs_dir):
+        report.restored.append(f"{count:,} files of models, jobs and shared datasets")
 
 
 def restore_settings(

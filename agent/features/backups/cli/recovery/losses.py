@@ -31,12 +31,13 @@ _DATABASE = "application tokens, code approvals and audit entries"
 
 
 async def list_lost_models(core: Core, settings: SiteSettings, sources: Sequence[Source]) -> list[str]:
-    """Name the versions whose files are neither on this machine nor at a site that answers."""
+    """Name the versions whose files are not on this machine, in a backup or at a site that answers."""
     known = list(core.site.versions.all_versions().values())
     if not known and sources:  # a single site has nobody to tell it the catalog
         known = await read_versions(sources[0])
     versions = [version for version in known if not version.is_retired]
     missing = {blob for version in versions for blob in version.blobs}.difference(BlobStore(settings.blobs_dir).list())
+    missing.difference_update(*(source.list_blobs() for source in sources if not source.has_only_samples))
 
     async def ask(name: str) -> None:
         missing.difference_update(await ask_which_held(core.mesh, core.questions.member(name), sorted(missing)) or ())
@@ -46,11 +47,13 @@ async def list_lost_models(core: Core, settings: SiteSettings, sources: Sequence
     return [f"the files of {listed(lost)}, which no responding site has: push them again"] if lost else []
 
 
-def describe_jobs(core: Core, report: Report) -> None:
-    """Say that a new disk lacks the files of jobs, which no backup holds."""
+def describe_jobs(core: Core, backups: Sequence[Source], report: Report) -> None:
+    """Say which results of jobs a new disk may lack."""
     if jobs := [job.id for job in core.site.catalog.of_kind(Job) if not job.is_cancelled]:
+        is_complete = bool(backups) and backups[0].has_only_copies
+        lacked = f"from after {utc(backups[0].made_at)}" if is_complete else "that no backup has"
         report.check.append(
-            f"backups hold no parameters of jobs ({listed(jobs)}): once the agent runs, atoll job result fetches them"
+            f"parameters of jobs ({listed(jobs)}) {lacked}: once the agent runs, atoll job result fetches them"
             " if another site still has them; if none has, submit the job again"
         )
 

@@ -21,6 +21,7 @@ from agent.features.backups.cli.backup_file import STATE, read_about, read_backu
 from agent.features.backups.cli.recovery.workspace import Workspace
 from agent.features.backups.cli.restore import write_part
 from agent.foundation.errors import ConfigError, Corruption
+from agent.foundation.ids import Digest
 from agent.foundation.state_entries import StateFile, StateFolder
 
 DAMAGED_DATABASES = f"{StateFile.DATABASE}.damaged-*"
@@ -43,6 +44,8 @@ class Source:
     """A backup of 0.4 or earlier, whose site has told nobody of its later revocations."""
     has_only_samples: bool = False
     """An older backup, which adds the samples that a newer one lacks."""
+    has_only_copies: bool = False
+    """A backup with all blobs that no other site had then."""
 
     @property
     def database(self) -> Path:
@@ -58,6 +61,10 @@ class Source:
     def is_current(self) -> bool:
         """Whether it has everything that the site has committed."""
         return not self.origin and not self.is_damaged
+
+    def list_blobs(self) -> list[Digest]:
+        """Return those that a backup has."""
+        return [Digest(bytes.fromhex(path.name)) for path in (self.folder / StateFolder.BLOBS).glob("*")]
 
     def has_admin_key(self) -> bool:
         """Whether it has one that is not damaged."""
@@ -124,7 +131,8 @@ def unpack_backup(workspace: Workspace, path: Path, secret: str | BackupKey, ori
     is_before_witnesses = not (identity_dir / SECRET_FILE).exists()
     ensure_note_secret(identity_dir)
     owner = keystore.load_certificates(identity_dir)
-    return Source(folder, owner, about["made_at"], origin, settings, is_before_witnesses=is_before_witnesses)
+    source = Source(folder, owner, about["made_at"], origin, settings, is_before_witnesses=is_before_witnesses)
+    return replace(source, has_only_copies=bool(about.get("has_only_copies")))
 
 
 def keep_only_samples(backup: Source, datasets: Collection[str]) -> Source:

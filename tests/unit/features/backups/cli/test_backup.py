@@ -20,6 +20,7 @@ from agent.config.read import load
 from agent.daemon.core.revoked_code import copy_revocations
 from agent.daemon.core.startup_state_loading import BOOT_EPOCH_JUMP, barred_because, raise_boot_epoch
 from agent.daemon.state import stores
+from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for
 from agent.drivers.system import age_encryption, keystore
@@ -152,7 +153,7 @@ def test_what_cannot_be_restored_is_named_and_leaves_nothing(
         return found.err
 
     with monkeypatch.context() as newer:
-        newer.setattr(backup_file, "FORMAT", 4)
+        newer.setattr(backup_file, "FORMAT", backup_file.FORMAT_WITH_FILES + 1)
         assert bare("backup", file, "--config", founded, *secret).code == 0
     assert "was made by a newer Atoll" in refusal()
     file.unlink()
@@ -229,6 +230,23 @@ def test_samples_come_back_only_if_chosen_and_never_replace_newer_ones(founded, 
     assert not folder.exists()
     assert "every person who was forgotten since" in run("restore", "whole", "--replace")
     assert pictures() == [b"ann", b"bob"]
+
+
+def test_files_come_back_and_a_damaged_one_is_reported(founded, bare, tmp_path, secret):
+    folder = load(founded).blobs_dir
+    model = os.urandom(700_000)
+    intact, damaged = (asyncio.run(BlobStore(folder).put_bytes(content)) for content in (model, b"result"))
+    BlobStore(folder).path(damaged).write_bytes(b"resulT")
+    small = bare("backup", tmp_path / "small", "--config", founded, "--without-files", *secret)
+    assert (small.code, "omits      model files that no other site has" in small.out) == (0, True)
+    whole = bare("backup", tmp_path / "whole", "--config", founded, *secret)
+    assert (whole.code, "lacks 1 damaged files" in whole.err) == (1, True)
+
+    for name, blobs in (("small", []), ("whole", [intact])):
+        shutil.rmtree(folder, ignore_errors=True)
+        said = bare("restore", tmp_path / name, "--config", founded, "--replace", *secret).out
+        assert (BlobStore(folder).list(), "push them again" in said) == (blobs, not blobs)
+    assert asyncio.run(BlobStore(folder).verified_path(intact)).read_bytes() == model
 
 
 def test_restoring_a_metered_site_says_which_models_wait_for_the_night(founded, bare, tmp_path, secret):

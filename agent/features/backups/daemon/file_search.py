@@ -1,0 +1,106 @@
+"""Finds the blobs that belong into a backup: the results of jobs, and whatever no other running site has."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from agent.config.holding_kinds import ONLY_COPIES, ONLY_DATASET_COPIES, HoldingKind
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.holdings import Change
+from agent.daemon.models.holdings import ASKED_MAX, ask_which_held
+from agent.drivers.blobs.blob_store import BlobStore
+from agent.features.backups.logic.file_selection import FileGroup
+from agent.foundation.errors import Busy, NotFound
+from agent.foundation.ids import Digest
+from agent.logic.federation.job_state_machine import JobMachine
+
+
+class _Files(NamedTuple):
+    title: str
+    residency: tuple[str, ...]
+    digests: Collection[Digest]
+    is_only_copy: bool = True
+
+
+async def list_file_groups(core: Core) -> list[FileGroup]:
+    """A site that does not answer counts as having nothing."""
+    models, datasets, jobs = await asyncio.gather(_list_models(core), _list_datasets(core), _list_jobs(core))
+    return await asyncio.to_thread(_measure, core.blobs, [*models, *datasets, *jobs])
+
+
+async def _name_only_copies(core: Core, kind: HoldingKind) -> set[str]:
+    found = await core.holdings.find(kind, core.site.me, Change("backup"))
+    names = [name for name in found if isinstance(name, str)]
+    if len(names) < len(found):
+        raise Busy(f"the site cannot tell yet whether it has {kind.title}", mend="try again")
+    return {*names}
+
+
+async def _list_models(core: Core) -> list[_Files]:
+    names = await _name_only_copies(core, ONLY_COPIES)
+    return [
+        _Files(f"model {name}:{number}", version.residency, version.blobs)
+        for (name, number), version in core.site.versions.all_versions().items()
+        if f"{name}:{number}" in names
+    ]
+
+
+async def _list_datasets(core: Core) -> list[_Files]:
+    titles = await _name_only_copies(core, ONLY_DATASET_COPIES)
+    shards = defaultdict[tuple[str, tuple[str, ...]], list[Digest]](list)
+    for digest, claim in (core.site.site_blobs.dataset_claims or {}).items():
+        if claim.owner in titles and claim.residency is not None:
+            shards[claim.owner, claim.residency].append(digest)
+    return [_Files(f"dataset {title}", residency, digests) for (title, residency), digests in shards.items()]
+
+
+async def _list_jobs(core: Core) -> list[_Files]:
+    """A job's committee backs its result up even if there are copies, since no site fetches a lost one again."""
+    site = core.site
+    machines = [*site.site_jobs.machines.values()]
+    results = [_list_results(machine) & site.held for machine in machines]
+    inputs = [_list_inputs(machine) & site.held for machine in machines]
+    elsewhere = await _find_elsewhere(core, machines, set[Digest]().union(*results, *inputs))
+    own_ids = {site.me, *site.identity.claims.replaces}
+    found = []
+    for machine, result, needed in zip(machines, results, inputs, strict=True):
+        job, is_only_copy = machine.job, not result <= elsewhere
+        if is_only_copy or not own_ids.isdisjoint(machine.holders):
+            found.append(_Files(f"job {job.id}", job.residency, result, is_only_copy))
+        found.append(_Files(f"the base and packages of job {job.id}", job.residency, needed - elsewhere))
+    return found
+
+
+def _list_results(machine: JobMachine) -> set[Digest]:
+    """Return the code, the parameters and the records of rounds. No site's update may get into a backup."""
+    digests = {Digest(machine.job.code), *(committed.contributions for committed in machine.history.rounds.values())}
+    if (value := machine.value) is not None:
+        of_open_sum = () if value.sum is None else value.sum.blobs
+        digests |= value.named.difference(of_open_sum, [value.exported])  # the export counts as a model
+    return digests
+
+
+def _list_inputs(machine: JobMachine) -> set[Digest]:
+    job = machine.job
+    return {Digest(job.base), Digest(job.wheels), *(() if machine.is_over else (Digest(job.start),))}
+
+
+async def _find_elsewhere(core: Core, machines: Iterable[JobMachine], digests: Collection[Digest]) -> set[Digest]:
+    """Only the sites count that keep the files of jobs for good."""
+    members = core.site.swim.members()
+    keepers = dict.fromkeys(site for machine in machines for site in (*machine.holders, *machine.standby.sites))
+    asked = [members[site] for site in keepers if site in members and members[site].state == "alive"][:ASKED_MAX]
+    answers = await asyncio.gather(*(ask_which_held(core.mesh, member, sorted(digests)) for member in asked))
+    return set[Digest]().union(*filter(None, answers))
+
+
+def _measure(blobs: BlobStore, files: Sequence[_Files]) -> list[FileGroup]:
+    def measure(digests: Iterable[Digest]) -> Iterator[tuple[Digest, int]]:
+        for digest in digests:
+            with suppress(NotFound, FileNotFoundError):
+                yield digest, blobs.size(digest)
+
+    groups = (FileGroup(one.title, one.residency, dict(measure(one.digests)), one.is_only_copy) for one in files)
+    return [group for group in groups if group.sizes]

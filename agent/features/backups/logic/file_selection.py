@@ -1,0 +1,71 @@
+"""Decides which files of models, jobs and shared datasets a scheduled backup has."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from agent.foundation.disk_space import format_bytes
+from agent.foundation.ids import Digest
+from agent.wire.residency_matching import Group, is_within
+
+LACKING_NAMED_MAX: Final = 4
+
+
+@dataclass(frozen=True, slots=True)
+class FileGroup:
+    """Blobs that are of use only together."""
+
+    title: str
+    residency: tuple[str, ...]
+    sizes: Mapping[Digest, int]
+    is_only_copy: bool = True
+
+
+@dataclass(slots=True)
+class FileSelection:
+    """What one backup has."""
+
+    places: set[str]
+    """The jurisdictions to which all of it may go."""
+    sizes: dict[Digest, int] = field(default_factory=dict)
+    has_residency: bool = False
+    lacking: list[str] = field(default_factory=list)
+    """Each names files that exist only at this site, and why they are left out."""
+
+    def describe_lacking(self) -> str:
+        """Name the first few, and count the others."""
+        more = len(self.lacking) - LACKING_NAMED_MAX
+        return ", ".join(self.lacking[:LACKING_NAMED_MAX]) + f" and {more} more" * (more > 0)
+
+
+def select_files(
+    files: Iterable[FileGroup], room_bytes: int, limit: str, places: Collection[str], groups: Sequence[Group]
+) -> FileSelection:
+    """Take the only copies first, and of those the small ones. Encryption does not lift a residency.
+
+    Args:
+        files: what the backup should have.
+        room_bytes: for all of them.
+        limit: names what sets ``room_bytes``.
+        places: the jurisdictions of the sites that can take the backup; empty if it stays at this site.
+        groups: of jurisdictions.
+    """
+    chosen = FileSelection({*places})
+    for group in sorted(files, key=lambda group: (not group.is_only_copy, sum(group.sizes.values()), group.title)):
+        allowed = {place for place in chosen.places if is_within(place, group.residency, groups)}
+        added_bytes = sum(size for digest, size in group.sizes.items() if digest not in chosen.sizes)
+        if places and not allowed:
+            why = f"no running holder is within {' or '.join(group.residency)}"
+        elif added_bytes > room_bytes:
+            why = f"{format_bytes(added_bytes)} do not fit into {limit}"
+        elif allowed != chosen.places and not group.is_only_copy:
+            continue  # not worth the loss of a holder
+        else:
+            room_bytes -= added_bytes
+            chosen.places = allowed
+            chosen.sizes.update(group.sizes)
+            chosen.has_residency |= bool(group.residency)
+            continue
+        if group.is_only_copy:
+            chosen.lacking.append(f"{group.title} ({why})")
+    return chosen

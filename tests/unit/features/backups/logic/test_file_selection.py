@@ -1,0 +1,32 @@
+"""Which files a scheduled backup has, and where it may then go."""
+
+from agent.features.backups.logic.file_selection import FileGroup, select_files
+
+
+def group(title, size, residency=(), *, is_only_copy=True):
+    return FileGroup(title, residency, {title.encode(): size}, is_only_copy)
+
+
+def test_only_copies_get_the_room_first_and_those_that_do_not_fit_are_named():
+    files = [group("copied", 30, is_only_copy=False), group("huge", 5 << 30), group("large", 60), group("small", 20)]
+    chosen = select_files(files, 100, "the limit", (), ())
+    assert [*chosen.sizes] == [b"small", b"large"]
+    assert chosen.describe_lacking() == "huge (5.0 GiB do not fit into the limit)"
+
+
+def test_a_shared_file_counts_once():
+    files = [FileGroup(name, (), {b"base": 90, name.encode(): 5}) for name in "ab"]
+    assert not select_files(files, 100, "the limit", (), ()).lacking
+
+
+def test_a_backup_goes_only_where_all_its_files_may_be():
+    files = [group("european", 1, ("DE", "FR")), group("german", 2, ("DE",)), group("french", 3, ("FR",))]
+    chosen = select_files(files, 100, "the limit", {"DE", "FR", "US"}, ())
+    assert ([*chosen.sizes], chosen.places, chosen.has_residency) == ([b"european", b"german"], {"DE"}, True)
+    assert chosen.lacking == ["french (no running holder is within FR)"]
+    assert len(select_files(files, 100, "the limit", (), ()).sizes) == 3, "a directory is part of the site"
+
+
+def test_a_file_with_another_copy_costs_no_holder():
+    chosen = select_files([group("german", 1, ("DE",), is_only_copy=False)], 100, "the limit", {"DE", "FR"}, ())
+    assert (chosen.sizes, chosen.places, chosen.lacking) == ({}, {"DE", "FR"}, [])
