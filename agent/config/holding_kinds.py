@@ -291,8 +291,8 @@ LABELS: Final = HoldingKind(
     drain=KEEP,
     move=PLAN,
     retire=Outcome("refuse", "no other site has them; save them there with atoll dataset export --labelled"),
-    backup=Outcome("warn", "--with-samples includes them"),
-    restore=Outcome("warn", "they come back only from a backup that was made with --with-samples"),
+    backup=Outcome("warn", "leave out --without-samples to include them"),
+    restore=Outcome("warn", "they come back only from a backup that has them"),
     paths=lambda settings: settings.samples_dir.glob("*/samples.db"),
 )
 AWAITED_FEEDBACK: Final = HoldingKind(

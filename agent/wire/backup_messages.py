@@ -41,7 +41,7 @@ class BackupDescription(Struct):
     places: Jurisdictions = ()
     """The jurisdictions whose sites may get the file; empty: all."""
     omitted: Annotated[tuple[Name, ...], AtMost(1024)] = ()
-    """Data sets whose samples were wanted, but may go to no holder."""
+    """Data sets whose samples were wanted, but may go to no holder or do not fit."""
     damaged: Annotated[tuple[Name, ...], AtMost(1024)] = ()
     """Data sets whose samples were wanted, but cannot be read."""
     has_files: bool = False

@@ -109,7 +109,7 @@ class RecoveryReport(Protocol):
 
 
 class DatasetStore(StateStore):
-    """The samples, which a backup has on request, data set by data set. This class itself has none.
+    """The samples, which a backup has or leaves out data set by data set. This class itself has none.
 
     A ``samples_dir`` is the site's own, or that of an unpacked backup.
     """

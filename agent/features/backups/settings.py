@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Annotated
 
 from agent.config.field_validators import IS_NAME, absolute_path
-from agent.config.sections.site import SiteSection
+from agent.config.sections.site import FleetSection, SiteSection
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
 
@@ -51,8 +51,9 @@ class BackupsSection:
     keep: Annotated[int, Between(1, 60)] = setting(7, DELEGATED, is_live=True)
     """How many backups are kept."""
 
-    samples: bool = setting(False, FILE_ONLY, is_live=True)
-    """Whether the backups have the collected samples and their labels."""
+    samples: bool | None = setting(None, FILE_ONLY, is_live=True, example=False)
+    """Whether the backups have the collected samples and their labels. By default they do if `recipients` or `folder`
+    is set, unless `fleet.delegate` lets admins choose the recipients."""
 
     files_mib: Annotated[int | None, AtLeast(0, high=1 << 30)] = setting(None, ANY_ADMIN, is_live=True, example=2048)
     """Room in each backup for the results of jobs, and for the models and shared datasets that no other site has, MiB.
@@ -60,6 +61,13 @@ class BackupsSection:
 
     hold_mib: Annotated[int, AtLeast(0, high=1 << 30)] = setting(10_240, ANY_ADMIN, is_live=True)
     """Disk space for the backups of other sites, MiB. One site gets at most half of it. 0: accept none."""
+
+    def has_samples(self, fleet: FleetSection) -> bool:
+        """By default, raw rows get only into backups that the operator has set up, and no admin can redirect."""
+        if self.samples is not None:
+            return self.samples
+        admins_choose_readers = not {"*", "backups", "backups.recipients"}.isdisjoint(fleet.delegate)
+        return bool(self.recipients or self.folder) and not admins_choose_readers
 
 
 def problems_of_backups(part: BackupsSection, site: SiteSection) -> Iterator[Problem]:

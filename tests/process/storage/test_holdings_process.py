@@ -396,8 +396,10 @@ def replace_hub(fleet, net):
 
 def back_up(fleet):
     shop, secret = fleet.shop, fleet.secret
-    assert harmed_in(said_by(shop, "backup", fleet.folder / "small", *secret), "backup") == OMITTED | {"labels"}
-    fleet.check("backup", said_by(shop, "backup", fleet.folder / "whole", "--with-samples", *secret), warned=OMITTED)
+    assert harmed_in(
+        said_by(shop, "backup", fleet.folder / "small", "--without-samples", *secret), "backup"
+    ) == OMITTED | {"labels"}
+    fleet.check("backup", said_by(shop, "backup", fleet.folder / "whole", *secret), warned=OMITTED)
 
 
 def back_up_while_off(fleet):

@@ -157,12 +157,9 @@ def test_a_damaged_database_gets_its_tokens_back_and_keeps_those_made_since(flee
 
 def test_damaged_samples_come_from_the_last_backup_that_has_them(fleet):
     shop = fleet.shop
-    settings = shop.config.read_text()
     folder = shop.state_dir / "samples/visits"
     with closing(SampleStore(folder)) as store:
         store.add(Sample("kept", wall_s(), "random", cells={"age": 1}))
-    shop.config.write_text(settings.replace("[backups]\n", "[backups]\nsamples = true\n"))
-    shop.cli("reload")
     assert shop.json("backups", "now")["datasets"] == ["visits"]
     with (folder / "samples.db").open("r+b") as database:
         database.write(bytes(4096))
@@ -174,7 +171,6 @@ def test_damaged_samples_come_from_the_last_backup_that_has_them(fleet):
     with closing(SampleStore(folder)) as store:
         assert store.ids() == ["kept"]
     shutil.rmtree(folder)
-    shop.config.write_text(settings)
     fleet.start(shop)
 
 

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import tarfile
 import time
+from contextlib import closing
 from pathlib import Path
 
 import aiohttp
@@ -14,9 +15,10 @@ from chromium import Chromium
 from daemon_cluster import admit, found, running, scratch, start_together, token_for, wait_for
 
 from agent.drivers.system import keystore
+from agent.drivers.system.clock import wall_s
 from agent.features.backups.cli.backup_file import read_backup, read_backup_key
 from agent.features.backups.drivers.backup_folder import find_backups, read_stored_backup
-from agent.features.learning.drivers.sample_store import SampleStore
+from agent.features.learning.drivers.sample_store import Sample, SampleStore
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
@@ -171,9 +173,10 @@ def test_samples_go_only_if_the_file_allows_it_and_only_where_they_may_be(fleet)
     bonn = fleet.bonn
     SampleStore(bonn.state_dir / "samples/former").close()  # no setting says that these may leave the country
     for more, datasets, holders in (
-        ("", [], ["hub", "lyon"]),
-        ('samples = true\nsites = ["lyon"]', [], ["lyon"]),
-        ("samples = true", ["former"], ["hub"]),
+        ("samples = false", [], ["hub", "lyon"]),
+        ('[fleet]\ndelegate = ["backups"]', [], ["hub", "lyon"]),
+        ('sites = ["lyon"]', [], ["lyon"]),
+        ("", ["former"], ["hub"]),
     ):
         fleet.turn_on(bonn, more)
         made = bonn.json("backups", "now")
@@ -181,6 +184,21 @@ def test_samples_go_only_if_the_file_allows_it_and_only_where_they_may_be(fleet)
         assert ("lacks the samples of former" in made["note"]) == (holders == ["lyon"])
         file = Path(bonn.admin.post("/1/backups/fetch", {"id": made["id"]})["file"])
         assert ("state/samples/former/samples.db" in fleet.read_parts(file)) == bool(datasets)
+
+
+def test_samples_without_room_keep_nothing_else_from_its_backup(fleet):
+    hub, lyon = fleet.hub, fleet.lyon
+    with closing(SampleStore(hub.state_dir / "samples/large")) as store:
+        store.add(Sample("one", wall_s(), "random", file="one.jpg"), os.urandom(4 << 20))
+    fleet.turn_on(fleet.bonn, "hold_mib = 4")
+    fleet.turn_on(hub)
+    made = hub.json("backups", "now")
+    shutil.rmtree(hub.state_dir / "samples/large")
+    fleet.turn_on(fleet.bonn)
+    assert (made["state"], made["datasets"], made["held_at"]) == ("at risk", [], ["bonn", lyon.name])
+    assert "lacks the samples of large" in made["note"]
+    fleet.turn_on(hub, f'[datasets.visits]\npath = "{fleet.folder}/visits"\nresidency = ["DE"]')
+    assert hub.json("backups", "now")["held_at"] == ["bonn"]
 
 
 def test_damaged_samples_are_reported_and_keep_nothing_else_from_its_backup(fleet):

@@ -74,11 +74,11 @@ def back_up(args: argparse.Namespace) -> int:
     if args.file.exists():
         raise UsageError(f"{args.file} exists already", mend="name a new file")
     passphrase = new_passphrase(args.passphrase_file, BACKUP)
-    if args.with_samples:
-        require_readable(found.state_dir, [StateFolder.SAMPLES], "leave out --with-samples")
-    samples = get_dataset_store().list_datasets(found.samples_dir) if args.with_samples else []
+    if not args.without_samples:
+        require_readable(found.state_dir, [StateFolder.SAMPLES], "add --without-samples")
+    samples = [] if args.without_samples else get_dataset_store().list_datasets(found.samples_dir)
     titles, blobs = ([], []) if args.without_files else _list_files(args, found)
-    included = {LABELS.name} if args.with_samples else set()
+    included = set() if args.without_samples else {LABELS.name}
     if not args.without_files:
         included |= {ONLY_COPIES.name, ONLY_DATASET_COPIES.name}
     omitted = [row for row in _holdings(args, found) if row.kind not in included]

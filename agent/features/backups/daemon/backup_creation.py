@@ -53,20 +53,29 @@ class BackupMaker:
         return next((stored for stored in own if stored.is_intact(rereads=rereads)), None)
 
     async def make(
-        self, began_at: float, terms: bytes, holders: Sequence[Holder], *, has_residency: bool, with_files: bool = True
+        self,
+        began_at: float,
+        terms: bytes,
+        holders: Sequence[Holder],
+        *,
+        has_residency: bool,
+        with_files: bool = True,
+        with_samples: bool = True,
     ) -> StoredBackup:
         """Make a backup that the first of ``holders`` may get. Without any, it is for a folder and has everything."""
         core, settings = self._core, self._core.settings
-        wanted: list[SampleSet] = []
-        damaged: list[str] = []
-        if settings.get_section(BackupsSection).samples:
-            await asyncio.to_thread(
-                require_readable, settings.state_dir, [StateFolder.SAMPLES], "unset backups.samples"
-            )
-            wanted, damaged = await asyncio.to_thread(get_dataset_store().list_sample_sets, settings.samples_dir)
-        samples, places = await self._choose_samples(wanted, holders)
+        wanted, damaged = await asyncio.to_thread(self._list_samples)
+        samples, places = await self._choose_samples(wanted if with_samples else [], holders)
+        draft, spare_bytes = await asyncio.to_thread(self._prepare_draft)
+        samples_bytes = await asyncio.to_thread(self._measure_samples, samples)
+        if samples_bytes > spare_bytes and not self._needs_samples():
+            samples, places = await self._choose_samples([], holders)
+        else:
+            spare_bytes -= samples_bytes
+        if spare_bytes < 0:  # a backup must not fill the disk on which the site runs
+            mend = f"make {1 + (-spare_bytes >> 20)} MiB more free at {settings.state_dir}"
+            raise StoreFault("there is no room to write a backup", mend=mend)
         datasets = tuple(sample_set.dataset for sample_set in samples)
-        draft, spare_bytes = await asyncio.to_thread(self._prepare_draft, datasets)
         room = self._find_room(spare_bytes) if with_files else (0, "the room of the holders (backups.hold_mib)")
         files = await self._choose_files(room, [holder for holder in holders if holder.place in places])
         if files.has_residency:
@@ -118,6 +127,14 @@ class BackupMaker:
         signed = sign_backup(description, core.signer.sign, CertificateChain(keys.chain))
         return await asyncio.to_thread(self._replace_former, Backup(description, keys.identity, signed), draft)
 
+    def _list_samples(self) -> tuple[list[SampleSet], list[str]]:
+        """Return the intact data sets that the backup should have, and the names of the damaged ones. Blocks."""
+        settings = self._core.settings
+        if not settings.get_section(BackupsSection).has_samples(settings.fleet):
+            return [], []
+        require_readable(settings.state_dir, [StateFolder.SAMPLES], "set backups.samples = false")
+        return get_dataset_store().list_sample_sets(settings.samples_dir)
+
     async def _choose_samples(
         self, wanted: list[SampleSet], holders: Sequence[Holder]
     ) -> tuple[list[SampleSet], set[str]]:
@@ -126,12 +143,22 @@ class BackupMaker:
             return wanted, set()
         included = []
         for sample_set in wanted:
-            if places := await get_dataset_store().select_places(
+            places = await get_dataset_store().select_places(
                 self._core, sample_set.dataset, {holder.place for holder in holders}
-            ):
+            )
+            allowed = [holder for holder in holders if holder.place in places]
+            if any(holder.is_alive or self._needs_samples() for holder in allowed):
                 included.append(sample_set)
-                holders = [holder for holder in holders if holder.place in places]
+                holders = allowed
         return included, {holder.place for holder in holders[:HOLDERS_TRIED_MAX]}
+
+    def _needs_samples(self) -> bool:
+        """Unless the operator insists on them, a backup without the samples is better than none."""
+        return self._core.settings.get_section(BackupsSection).samples is True
+
+    def _measure_samples(self, samples: Sequence[SampleSet]) -> int:
+        folders = (self._core.settings.samples_dir / sample_set.dataset for sample_set in samples)
+        return sum(_measure_file(path) for folder in folders for path in folder.rglob("*"))
 
     def _find_room(self, spare_bytes: int) -> tuple[int, str]:
         """Return the bytes that files may take, and what limits them."""
@@ -154,8 +181,8 @@ class BackupMaker:
         running = [holder for holder in holders if holder.is_alive] or holders
         return select_files(wanted, *room, {holder.place for holder in running}, self._core.site.trust.groups)
 
-    def _prepare_draft(self, datasets: Sequence[str]) -> tuple[Path, int]:
-        """Return its path, and the bytes that stay free. A backup must not fill the disk on which the site runs."""
+    def _prepare_draft(self) -> tuple[Path, int]:
+        """Return its path, and the bytes that stay free beside the databases."""
         settings = self._core.settings
         self._folder.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         draft = self._folder.path / "draft"
@@ -165,12 +192,7 @@ class BackupMaker:
         # The database is copied first, so it counts twice.
         files = [settings.store_path, settings.store_path]
         files += [settings.state_dir / store.entry for store in list_backed_up_stores()]
-        files += [path for dataset in datasets for path in (settings.samples_dir / dataset).rglob("*")]
-        needed_bytes = RESERVE_BYTES + sum(map(_measure_file, files))
-        if (free_bytes := shutil.disk_usage(self._folder.path).free) < needed_bytes:
-            mend = f"make {needed_bytes >> 20} MiB free at {settings.state_dir}"
-            raise StoreFault("there is no room to write a backup", mend=mend)
-        return draft, free_bytes - needed_bytes
+        return draft, shutil.disk_usage(self._folder.path).free - RESERVE_BYTES - sum(map(_measure_file, files))
 
     def _replace_former(self, backup: Backup, draft: Path) -> StoredBackup:
         newest = self._folder.complete(backup, draft)

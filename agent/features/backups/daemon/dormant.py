@@ -30,7 +30,7 @@ NO_BACKUPS: Final = Finding(
 def announce_backups(capabilities: SiteCapabilities, settings: SiteSettings) -> SiteCapabilities:
     """Privacy budgets and the statements about erasures depend on what the backups have."""
     part = settings.get_section(BackupsSection)
-    return replace(capabilities, makes_backups=bool(part.recipients), backs_up_samples=part.samples)
+    return replace(capabilities, makes_backups=bool(part.recipients), backs_up_samples=part.has_samples(settings.fleet))
 
 
 def _is_used(core: Core) -> bool:

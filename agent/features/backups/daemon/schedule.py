@@ -151,7 +151,7 @@ class BackupSchedule:
         if not settings.folder or rereads or is_ordered:
             await asyncio.gather(*(self._ask_holder(outcome, site, reread) for site in self._memory.holders))
 
-        if not settings.samples:
+        if not self._has_samples():
             self._remark_on_samples_left_out(outcome)
         labels = self._labels = await list_labels(core)
         holders: list[Holder] = []
@@ -175,10 +175,13 @@ class BackupSchedule:
         if newest is None or is_ordered or self._is_due(newest.backup, terms, holders):
             newest = await make()
         await self._deliver(outcome, newest, folders or self._address(outcome, newest, holders), is_ordered=is_ordered)
-        if _is_too_large(outcome, newest.backup):  # the database must not go without a backup because of the files
-            outcome.failures.clear()
-            newest = await make(with_files=False)
-            await self._deliver(outcome, newest, self._address(outcome, newest, holders), is_ordered=is_ordered)
+        # The database must not go without a backup because the files or the samples are too large.
+        for with_samples in (True, False) if settings.samples is None else (True,):
+            description = newest.backup.description
+            if (description.has_files if with_samples else description.samples) and _lacks_room(outcome, newest.backup):
+                outcome.failures.clear()
+                newest = await make(with_files=False, with_samples=with_samples)
+                await self._deliver(outcome, newest, self._address(outcome, newest, holders), is_ordered=is_ordered)
         outcome.warnings += _describe_omissions(newest.backup)
 
     def _address(self, outcome: Round, newest: StoredBackup, holders: Sequence[Holder]) -> list[Destination]:
@@ -187,11 +190,15 @@ class BackupSchedule:
         outcome.copies_wanted = min(self._core.settings.get_section(BackupsSection).copies, len(allowed))
         return [OtherSite(self._core, holder.site) for holder in allowed[:HOLDERS_TRIED_MAX]]
 
+    def _has_samples(self) -> bool:
+        settings = self._core.settings
+        return settings.get_section(BackupsSection).has_samples(settings.fleet)
+
     def _remark_on_samples_left_out(self, outcome: Round) -> None:
         datasets = self._core.settings.datasets
         collecting = ", ".join(name for name, dataset in datasets.items() if dataset.collect)
         if collecting:
-            outcome.remark = f"without the samples and labels of {collecting}; backups.samples adds them"
+            outcome.remark = f"without the samples and labels of {collecting}; backups.samples = true adds them"
 
     def _note_waiting(self, outcome: Round, newest: StoredBackup | None, terms: bytes) -> None:
         """Say why nothing is transferred now, and warn if the newest backup is outdated meanwhile."""
@@ -208,7 +215,7 @@ class BackupSchedule:
         settings, claims = self._core.settings.get_section(BackupsSection), self._core.site.identity.claims
         site = (claims.name, claims.jurisdiction, self._memory.began_at)
         residency = (sorted(labels), self._core.site.trust.groups, bool(settings.folder))
-        return sha256(orjson.dumps([settings.recipients, settings.samples, site, residency, settings_file])).digest()
+        return sha256(orjson.dumps([settings.recipients, self._has_samples(), site, residency, settings_file])).digest()
 
     def _is_due(self, newest: Backup, terms: bytes, holders: Sequence[Holder]) -> bool:
         description = newest.description
@@ -329,7 +336,9 @@ class BackupSchedule:
         everywhere = (backup.description for backups in outcome.held.values() for backup in backups)
         # The samples of a removed data set are not lost when they have expired.
         collecting = (name for name, dataset in self._core.settings.datasets.items() if dataset.collect)
-        wanted = {*collecting, *newest.description.omitted, *newest.description.damaged} if settings.samples else set()
+        wanted = (
+            {*collecting, *newest.description.omitted, *newest.description.damaged} if self._has_samples() else set()
+        )
         surplus = select_surplus(everywhere, newest.description, settings.keep, wanted)
         for destination, backups in outcome.held.items():
             digests = [backup.digest for backup in backups if backup.description in surplus]
@@ -379,15 +388,15 @@ class BackupSchedule:
             self._memory = memory
 
 
-def _is_too_large(outcome: Round, backup: Backup) -> bool:
-    lacks_room = any(failure.endswith((DISK_FULL, NO_ROOM)) for failure in outcome.failures)
-    return lacks_room and backup.description.has_files and not outcome.find_holders(backup)
+def _lacks_room(outcome: Round, backup: Backup) -> bool:
+    is_refused = any(failure.endswith((DISK_FULL, NO_ROOM)) for failure in outcome.failures)
+    return is_refused and not outcome.find_holders(backup)
 
 
 def _describe_omissions(backup: Backup) -> Iterator[str]:
     description = backup.description
     if names := ", ".join(description.omitted):
-        yield f"it lacks the samples of {names}, whose residency allows no site that can hold it"
+        yield f"it lacks the samples of {names}, which have no room here, or at a running holder within their residency"
     if names := ", ".join(description.damaged):
         yield f"it lacks the samples of {names}, which are damaged; see docs/operate/recover.md"
     if description.lacking:

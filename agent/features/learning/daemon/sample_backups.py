@@ -44,9 +44,9 @@ def sample_parts(settings: SiteSettings, dataset: str) -> Iterator[tuple[str, Bi
         try:
             pictures = copy_database(folder, copy)
         except (sqlite3.Error, OSError) as error:
-            mend = f"check {folder} and its free space, or leave out --with-samples"
+            mend = f"check {folder} and its free space, or add --without-samples"
             if FORMAT.is_damage(error):
-                mend = "keep your last backup, and see docs/operate/recover.md; meanwhile, leave out --with-samples"
+                mend = "keep your last backup, and see docs/operate/recover.md; meanwhile, add --without-samples"
             raise StoreFault(f"the samples of {dataset} cannot be copied", why=str(error), mend=mend) from error
         yield f"{prefix}/{FILE_NAME}", copy
     for name in (Path(picture).name for picture in pictures):

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Samples(DatasetStore):
-    """A backup has them only on request, data set by data set."""
+    """A backup has them, or leaves them out, data set by data set."""
 
     position = 120
 

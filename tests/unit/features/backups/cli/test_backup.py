@@ -201,7 +201,7 @@ def test_the_copy_that_a_newer_version_has_made_comes_back(bare: "Atoll", founde
     assert write(founded, []) > former + BOOT_EPOCH_JUMP
 
 
-def test_samples_come_back_only_if_chosen_and_never_replace_newer_ones(founded, bare, tmp_path, secret):
+def test_samples_come_back_unless_left_out_and_never_replace_newer_ones(founded, bare, tmp_path, secret):
     folder = load(founded).samples_dir / "door"
     with closing(SampleStore(folder)) as store:
         for name in ("ann", "bob", "evicted"):
@@ -217,8 +217,8 @@ def test_samples_come_back_only_if_chosen_and_never_replace_newer_ones(founded, 
         with closing(SampleStore(folder)) as store:
             return [(store.pictures / sample.file).read_bytes() for sample in store.labelled()]
 
-    assert "omits      labelled samples" in run("backup", "small")
-    assert "omits      labelled samples" not in run("backup", "whole", "--with-samples")
+    assert "omits      labelled samples" in run("backup", "small", "--without-samples")
+    assert "omits      labelled samples" not in run("backup", "whole")
     with closing(SampleStore(folder)) as store:
         store.remove([store.sample("bob"), store.sample("evicted")])
     assert "are unchanged" in run("restore", "whole", "--replace")
