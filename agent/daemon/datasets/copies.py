@@ -11,12 +11,13 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.holdings import Change
 from agent.daemon.core.site_names import name_of
+from agent.daemon.datasets.holder_ranking import list_possible_stand_ins
 from agent.daemon.datasets.shard_cache import ShardCache
 from agent.daemon.datasets.versions import is_running, list_versions_in_use
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import SiteId
-from agent.wire.answers.datasets import CopyRow, SiteShards
+from agent.wire.answers.datasets import CopyRow, HeldShards, SiteShards
 from agent.wire.documents.shared_dataset import SharedDataset
 from agent.wire.questions import HELD_SHARDS, NOTHING
 
@@ -43,7 +44,7 @@ class Copies:
         if room.bytes_max:
             room_bytes = min(room_bytes, room.bytes_max - room.used_bytes)
         held = {version.index.hex(): self._cache.count_held(version) for version in versions}
-        return SiteShards(versions=held, room_bytes=max(room_bytes, 0))
+        return SiteShards(versions=held, room_bytes=max(room_bytes, 0), can_stand_in=True)
 
     async def ask(self, sites: Iterable[SiteId]) -> Answers:
         """Return the answer of each site, or why it has given none."""
@@ -61,10 +62,22 @@ class Copies:
         return await answer_of(name_of(self._site, site), ask)
 
     async def list_copies(self, version: SharedDataset) -> list[CopyRow]:
-        """Return a row for each holder, and for each former one that still has everything."""
-        answers = await self.ask((*version.holders, *version.former_holders))
+        """Return a row for each holder and stand-in, and for each former holder that still has everything."""
+        answers = await self.ask(self._list_keepers(version))
         rows = {site: self._describe(version, site, found) for site, found in answers.items()}
-        return [row for site, row in rows.items() if site in version.holders or row.state == "complete"]
+        return [
+            row
+            for site, row in rows.items()
+            if site in version.holders
+            or _stands_in(answers[site], version)
+            or (site in version.former_holders and row.state == "complete")
+        ]
+
+    def _list_keepers(self, version: SharedDataset) -> list[SiteId]:
+        """Return the sites that may keep a whole copy."""
+        lacks_holder = not all(is_running(self._site, holder) for holder in version.holders)
+        stand_ins = list_possible_stand_ins(self._site, version) if lacks_holder else []
+        return [*version.holders, *version.former_holders, *stand_ins]
 
     def _describe(self, version: SharedDataset, site: SiteId, found: SiteShards | AtollError) -> CopyRow:
         name = name_of(self._site, site)
@@ -102,7 +115,7 @@ class Copies:
         for version in list_versions_in_use(site):
             remedy = f"atoll dataset show {version.dataset} lists the copies; atoll dataset keep chooses other sites"
             title = f"dataset {version.title}"
-            if site.me in version.holders:
+            if self._cache.must_copy(version):
                 held = self._cache.count_held(version)
                 evidence = f"this site has {held.shards:,} of the {version.shards:,} shards of {title}"
                 if held.problem:
@@ -121,7 +134,7 @@ class Copies:
                     "dataset-holders",
                     "advice" if left else "problem",
                     f"{title} has {left} of its {len(version.holders)} holders; off or gone: {', '.join(lost)}",
-                    remedy,
+                    f"after a day, another site stands in if one can; {remedy}",
                     scope="cluster",
                     needs_ready=True,
                     alert_key=f"dataset holders {version.title}",
@@ -134,16 +147,29 @@ class Copies:
     async def find_only_copies(self, target: SiteId, _change: Change) -> list[str]:
         """Name the versions that a site holds or has held, and of which no other keeps a complete copy."""
         versions = list_versions_in_use(self._site)
-        holders = {version: {*version.holders, *version.former_holders} for version in versions}
-        others = {version: sites - {target} for version, sites in holders.items() if target in sites}
-        answers = await self.ask(site for sites in others.values() for site in sites)
+        keepers = {version: sites for version in versions if target in (sites := self._list_keepers(version))}
+        named = {version for version in keepers if target in (*version.holders, *version.former_holders)}
+        answers = await self.ask(
+            site for version, sites in keepers.items() for site in sites if site != target or version not in named
+        )
         return [
             version.title
-            for version, sites in others.items()
-            if not any(_keeps_everything(answers[site], version) for site in sites)
+            for version, sites in keepers.items()
+            if (version in named or _stands_in(answers[target], version))
+            and not any(keeps_everything(answers[site], version) for site in sites if site != target)
         ]
 
 
-def _keeps_everything(found: SiteShards | AtollError, version: SharedDataset) -> bool:
-    held = None if isinstance(found, AtollError) else found.versions.get(version.index.hex())
+def _find_held(found: SiteShards | AtollError | None, version: SharedDataset) -> HeldShards | None:
+    return None if found is None or isinstance(found, AtollError) else found.versions.get(version.index.hex())
+
+
+def _stands_in(found: SiteShards | AtollError, version: SharedDataset) -> bool:
+    held = _find_held(found, version)
+    return held is not None and held.is_stand_in
+
+
+def keeps_everything(found: SiteShards | AtollError | None, version: SharedDataset) -> bool:
+    """Whether a site has answered that it has a complete copy, which is no mere cache."""
+    held = _find_held(found, version)
     return held is not None and held.is_complete and held.is_kept

@@ -57,7 +57,7 @@ class AdminDatasets:
         return DatasetRow(
             name=version.dataset,
             version=version.version,
-            state="current" if version == current else "replaced" if current else "removed",
+            state="current" if current and version.name == current.name else "replaced" if current else "removed",
             format=version.format,
             bytes=version.bytes,
             shards=version.shards,

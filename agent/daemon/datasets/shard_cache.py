@@ -14,7 +14,7 @@ from typing import Final
 
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.datasets.unfinished_pushes import UnfinishedPushes
-from agent.daemon.datasets.versions import is_allowed_here, list_running_jobs, list_versions_in_use
+from agent.daemon.datasets.versions import is_allowed_here, list_running_jobs, list_versions, list_versions_in_use
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Corruption, Malformed, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
@@ -54,6 +54,7 @@ class ShardCache:
         """The indexes of the versions for which callers wait, or whose files they use."""
         self._ahead: dict[str, tuple[Digest, Sequence[int]]] = {}
         self._handed_over: set[SharedDataset] = set()
+        self._standing_in: frozenset[str] = frozenset()
         self._basis: object = None
         self._sources: dict[Digest, tuple[SharedDataset, int]] = {}
         """A version and the size of each blob that may be here."""
@@ -192,8 +193,17 @@ class ShardCache:
         """Whether this site is a former holder, and does not know yet that the present ones have everything."""
         return self._site.me in version.former_holders and version not in self._handed_over
 
+    def stand_in_for(self, names: frozenset[str]) -> None:
+        """Keep whole copies of the versions with these documents, in place of dead holders."""
+        self._standing_in = names
+        self.wake()
+
+    def must_copy(self, version: SharedDataset) -> bool:
+        """Whether this site is a holder or a stand-in."""
+        return self._site.me in version.holders or version.name in self._standing_in
+
     def _must_keep(self, version: SharedDataset) -> bool:
-        return self._site.me in version.holders or self.is_handing_over(version)
+        return self.must_copy(version) or self.is_handing_over(version)
 
     def note_handed_over(self, version: SharedDataset) -> None:
         """All holders have a complete copy, so what this site has is only a cache."""
@@ -217,6 +227,7 @@ class ShardCache:
             bytes=sum(here),
             is_complete=is_complete,
             is_kept=self._must_keep(version),
+            is_stand_in=version.name in self._standing_in,
             problem=problem[:REASON_CHARS_MAX],
         )
 
@@ -244,7 +255,7 @@ class ShardCache:
 
     def _list_versions(self) -> list[SharedDataset]:
         site = self._site
-        asked = (version for version in site.catalog.of_kind(SharedDataset) if version.index in self._asked)
+        asked = (version for version in list_versions(site) if version.index in self._asked)
         versions = {version.name: version for version in (*list_versions_in_use(site), *asked)}
         return [version for _, version in sorted(versions.items()) if is_allowed_here(site, version)]
 
@@ -265,7 +276,7 @@ class ShardCache:
         is_gone = self._site.identities.is_gone  # without such a holder, what is left here may be the last copy
         self._handed_over.intersection_update(version for version in versions if not any(map(is_gone, version.holders)))
         self.pushes.expire(monotonic_s())
-        basis = versions, {*self._indexes}, {*self._handed_over}, self.pushes.changes
+        basis = versions, {*self._indexes}, {*self._handed_over}, self._standing_in, self.pushes.changes
         if basis == self._basis:
             return
         self._basis, self._sources = basis, {}
@@ -279,7 +290,7 @@ class ShardCache:
                 claims[digest] = _either(claims[digest], own) if digest in claims else own
                 if version.is_active or digest not in self._sources:
                     self._sources[digest] = version, size
-            copied += sizes if self._site.me in version.holders else ()
+            copied += sizes if self.must_copy(version) else ()
             spared += sizes if self.is_handing_over(version) else (version.index,)
             copied += (version.index,) if self.is_handing_over(version) else ()  # without it, no shard is offered
         self._note_possible_shards(versions)

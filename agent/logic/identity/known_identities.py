@@ -165,6 +165,10 @@ class KnownIdentities:
             )
         )
 
+    def successor(self, site: SiteId) -> Identity | None:
+        """The present identity of a site that was recovered or reinstalled; None for any other."""
+        return None if self.get(site) else self._retirements.successor(site, self._trust.revoked())
+
     def reinstated(self) -> list[Identity]:
         """The replaced sites that may return, because their replacement is revoked."""
         return [identity for site in self._retirements if (identity := self.get(site)) is not None]

@@ -54,6 +54,11 @@ class Retirements:
             return self.replacement(identity, revoked) is not None
         return any(True for _ in self._valid_replacements(site, revoked))
 
+    def successor(self, site: SiteId, revoked: Collection[bytes]) -> Identity | None:
+        """The present identity of a site that was replaced, once or several times."""
+        present = (other for other in self._valid_replacements(site, revoked) if not self.replacement(other, revoked))
+        return max(present, key=lambda other: (other.not_before, other.site), default=None)
+
     def _valid_replacements(self, site: SiteId, revoked: Collection[bytes]) -> Iterator[Identity]:
         known = self._replacements.get(site, {}).values()
         return (other for other in known if not other.is_revoked(revoked))

@@ -57,6 +57,8 @@ class HeldShards(JsonObject):
     is_complete: bool
     is_kept: bool
     """False if the shards are only in its cache, and may go at any time."""
+    is_stand_in: bool = False
+    """It keeps a copy in place of a dead holder."""
     problem: str
     """Why its copy does not grow; empty if nothing has failed."""
 
@@ -68,6 +70,8 @@ class SiteShards(JsonObject):
     """By the digest of the index in hex."""
     room_bytes: int
     """For further blobs."""
+    can_stand_in: bool = False
+    """Absent in the answers of releases that replace no holder."""
 
 
 class CopyRow(JsonObject):

@@ -237,6 +237,25 @@ def test_a_revoked_site_needs_a_token_and_then_keeps_its_data(fleet):
     assert (report["lost"], is_accepted(shop, scanner)) == ([], True)
 
 
+def test_a_recovered_holder_fetches_its_shared_dataset_again(fleet):
+    hub, shop = fleet.hub, fleet.shop
+    (file := fleet.safe / "notes.txt").write_text("one\ntwo\n")
+    hub.cli("dataset", "push", str(file), "--sample", "line", "--sites", "hub,shop")
+    lose_disk(shop)
+
+    report = recover(shop, fleet.token(), *fleet.backup_key)
+    fleet.start(shop)
+
+    assert any("fetches its copies of the shared datasets notes" in line for line in report["check"])
+    for site in (hub, shop):
+
+        def copies(site=site):
+            return {copy["site"]: copy["state"] for copy in site.get("/1/datasets/notes/copies")["copies"]}
+
+        wait_for(lambda: copies() == {"hub": "complete", "shop": "complete"}, 60, "two copies", [hub, shop])
+    hub.cli("dataset", "remove", "notes")
+
+
 def test_an_expired_certificate_is_renewed_for_the_same_keys(fleet):
     shop = fleet.shop
     site = shop.get("/1/status")["site"]

@@ -1,5 +1,6 @@
 """Shared datasets on real sites: three in Germany, one outside the residency, and one of an earlier release."""
 
+import asyncio
 import json
 import os
 from collections.abc import Iterator
@@ -7,12 +8,28 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from daemon_cluster import Daemon, has_finished, make_founder, make_member, running, scratch, start_together, wait_for
+from daemon_cluster import (
+    Daemon,
+    has_finished,
+    make_founder,
+    make_member,
+    running,
+    scratch,
+    start_together,
+    that_met,
+    wait_for,
+)
 from laptop import invited, takes_logins
 from released_sites import RELEASE_0_5, released_program
 from safetensors.numpy import load_file
 
 from agent.client import Client
+from agent.daemon.datasets.holder_replacement import MEMORY_KEY, StandInMemory
+from agent.drivers.database.store import Store
+from agent.drivers.system.clock import wall_s
+from agent.foundation.database_write_requests import Put
+from agent.logic.datasets.stand_ins import ABSENCE_S
+from agent.wire.messagepack_codec import pack
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -307,3 +324,42 @@ def test_without_holders_a_job_uses_caches_or_says_what_it_waits_for(sites, toke
     shown = north.cli("job", "show", waiting).stdout
     assert "start a site that atoll dataset show lists" in shown
     assert "WARNING: far: no holder of dataset lost" in shown
+
+
+async def note_absence_of_a_day(site: Daemon, holder: bytes) -> None:
+    store = await Store.open(site.state_dir / "atoll.db")
+    memory = StandInMemory(absent_since=((holder, wall_s() - ABSENCE_S),))
+    await store.commit([Put("meta", {"key": MEMORY_KEY, "value": pack(memory)})])
+    await store.close()
+
+
+def test_a_dead_holder_is_replaced_within_the_residency_until_it_returns(tmp_path):
+    with that_met({"hub": "DE", "north": "DE", "west": "DE", "far": "US"}) as (hub, north, west, far):
+        file = lines(tmp_path, "notes.jsonl", 200)
+        hub.cli("dataset", "push", str(file), "--residency", "DE", "--sites", "hub,north")
+        wait_for(lambda: all(site.get("/1/datasets")["datasets"] for site in (west, far)), 30, "all know it")
+        holder = bytes.fromhex(north.get("/1/status")["site"])
+        north.crash()
+        for site in (far, west):
+            site.stop()
+            asyncio.run(note_absence_of_a_day(site, holder))
+            site.start().wait_ready()
+
+        def complete() -> set[str]:
+            return {
+                copy["site"] for copy in hub.get("/1/datasets/notes/copies")["copies"] if copy["state"] == "complete"
+            }
+
+        def is_kept_only_at(name: str) -> bool:
+            rows = hub.get("/1/holdings", operation="retire", name=name)["holdings"]
+            return any(row["kind"] == "only_dataset_copies" for row in rows)
+
+        wait_for(lambda: complete() == {"hub", "west"}, 90, "west stands in", [west])
+        assert not far.get("/1/blobs")["blobs"]
+        west.stop()
+        wait_for(lambda: is_kept_only_at("hub"), 30, "the hub has the only copy")
+        west.start().wait_ready()
+        wait_for(lambda: not is_kept_only_at("hub"), 60, "the copy is no mere cache after a restart", [west])
+
+        north.start().wait_ready()
+        wait_for(lambda: complete() == {"hub", "north"}, 60, "the holder is back", [north])

@@ -44,6 +44,7 @@ from agent.features.backups.cli.recovery.installation import install_site, resto
 from agent.features.backups.cli.recovery.losses import (
     describe_budgets,
     describe_database,
+    describe_datasets,
     describe_jobs,
     describe_lost_disk,
     list_lost_models,
@@ -233,6 +234,7 @@ class Recovery:
                 mend="check the name; to begin with an empty site, add --without-backup",
             )
         report.lost += await list_lost_models(core, self.workspace.settings, self._sources)
+        await describe_datasets(core, self.workspace.settings, self._sources, report)
         if all(source.origin for source in self._sources):  # else its own disk is left
             describe_jobs(core, self._sources, report)
         if self._args.without_backup:

@@ -18,6 +18,7 @@ from agent.config.stored_documents import read_state
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import living_names
+from agent.daemon.datasets.versions import list_versions
 from agent.daemon.models.holdings import ask_which_held
 from agent.daemon.state.stores import get_dataset_store
 from agent.drivers.blobs.blob_store import BlobStore
@@ -25,6 +26,7 @@ from agent.features.backups.cli.recovery.database import read_versions
 from agent.features.backups.cli.recovery.report import Report, listed
 from agent.features.backups.cli.recovery.sources import Source
 from agent.features.backups.cli.recovery.workspace import Workspace
+from agent.foundation.ids import Digest
 from agent.wire.catalog_documents import Job
 
 _DATABASE = "application tokens, code approvals and audit entries"
@@ -38,13 +40,35 @@ async def list_lost_models(core: Core, settings: SiteSettings, sources: Sequence
     versions = [version for version in known if not version.is_retired]
     missing = {blob for version in versions for blob in version.blobs}.difference(BlobStore(settings.blobs_dir).list())
     missing.difference_update(*(source.list_blobs() for source in sources if not source.has_only_samples))
+    await _drop_held_elsewhere(core, missing)
+    lost = [f"{version.name}:{version.version}" for version in versions if missing.intersection(version.blobs)]
+    return [f"the files of {listed(lost)}, which no responding site has: push them again"] if lost else []
 
+
+async def describe_datasets(core: Core, settings: SiteSettings, sources: Sequence[Source], report: Report) -> None:
+    """Say what becomes of the site's copies of shared datasets. A complete copy has the index."""
+    versions = [
+        version for version in list_versions(core.site) if version.is_active and core.site.me in version.holders
+    ]
+    indexes = {version.index for version in versions}
+    missing = indexes.difference(BlobStore(settings.blobs_dir).list(), *(source.list_blobs() for source in sources))
+    fetched = [version.title for version in versions if version.index in missing]
+    await _drop_held_elsewhere(core, missing)
+    lost = [version.title for version in versions if version.index in missing]
+    if lost:
+        report.lost.append(f"the shared datasets {listed(lost)}, which no responding site has: push them again")
+    if fetched := [title for title in fetched if title not in lost]:
+        report.check.append(
+            f"the agent fetches its copies of the shared datasets {listed(fetched)}; recover no other holder until"
+            " atoll dataset show calls them complete"
+        )
+
+
+async def _drop_held_elsewhere(core: Core, missing: set[Digest]) -> None:
     async def ask(name: str) -> None:
         missing.difference_update(await ask_which_held(core.mesh, core.questions.member(name), sorted(missing)) or ())
 
     await ask_fleet(living_names(core.site), ask, sites_max=None)
-    lost = [f"{version.name}:{version.version}" for version in versions if missing.intersection(version.blobs)]
-    return [f"the files of {listed(lost)}, which no responding site has: push them again"] if lost else []
 
 
 def describe_jobs(core: Core, backups: Sequence[Source], report: Report) -> None:
