@@ -28,8 +28,9 @@ from daemon_cluster import Daemon, make_cluster, running, scratch, start_togethe
 from report import CONTROL_MEMORY_GOAL_MIB, Row, publish, row
 from serving_models import MAGIKA
 
+from agent.drivers.database.audit_archive import RECENT_ENTRIES
 from agent.drivers.database.store import Store
-from agent.logic.audit.hash_chain import ENTRIES_MAX, AuditChain, Decision, Head
+from agent.logic.audit.hash_chain import AuditChain, Decision, Head
 
 RATE_PER_S = 2
 END_ENTRIES = 10_000
@@ -76,7 +77,7 @@ async def _fill_audit_log(site: Daemon) -> None:
     """Write the two ends of a full log; new entries touch nothing in between."""
     store = await Store.open(site.state_dir / "atoll.db")
     decision = Decision("forward", "0" * 32, bytes(32), (), 4000, "magika:1", name="serving", place="DE")
-    for after in (0, ENTRIES_MAX - END_ENTRIES):
+    for after in (0, RECENT_ENTRIES - END_ENTRIES):
         chain = AuditChain(signer=SimpleNamespace(sign=lambda _: bytes(64)), head=Head(after, bytes(32)))
         for _ in range(END_ENTRIES // 500):
             await store.commit([write for _ in range(500) for write in chain.append(decision, 1 << 40)[0]])

@@ -11,6 +11,7 @@ from typing import Annotated, TypeVar
 
 from agent.config.feature_sections import name_section, with_feature_sections
 from agent.config.field_validators import IS_ENGINE, IS_NAME, split_host_port
+from agent.config.sections.audit import AuditSection
 from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetSection
 from agent.config.sections.maintenance import MaintenanceSection
 from agent.config.sections.monitoring import LogSection, TracingSection
@@ -89,6 +90,7 @@ class SiteSettings:
     hardware: HardwareSection = section(HardwareSection)
     page: PageSection = section(PageSection)
     login: LoginSection = section(LoginSection)
+    audit: AuditSection = section(AuditSection)
     tracing: TracingSection = section(TracingSection)
     log: LogSection = section(LogSection)
 
@@ -209,6 +211,11 @@ class SiteSettings:
     def audit_journal(self) -> Path:
         """Entries of the audit log on their way to the database."""
         return self.state_dir / StateFile.AUDIT_JOURNAL
+
+    @property
+    def audit_archive(self) -> Path:
+        """Entries of the audit log that have left the database."""
+        return self.state_dir / StateFolder.AUDIT_ARCHIVE
 
     @property
     def blobs_dir(self) -> Path:

@@ -129,7 +129,7 @@ async def _start(
     mesh.start()
 
     # These features show all others to the operator.
-    core.add(wire_health(core, audit.log, models))
+    core.add(wire_health(core, models))
     core.add(wire_log_origins(core, models.inference))
     await add_optional_features(core, "late")
     core.add(await wire_logins(core, trust, audit.log, models))

@@ -31,6 +31,7 @@ class StateFile(StrEnum):
 class StateFolder(StrEnum):
     """Everything below these is the agent's."""
 
+    AUDIT_ARCHIVE = "audit-archive"
     BACKUPS = "backups"
     BLOBS = "blobs"
     DEPLOY = "deploy"

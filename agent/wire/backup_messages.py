@@ -45,7 +45,7 @@ class BackupDescription(Struct):
     damaged: Annotated[tuple[Name, ...], AtMost(1024)] = ()
     """Data sets whose samples were wanted, but cannot be read."""
     has_files: bool = False
-    """Whether it has blobs."""
+    """Whether it has blobs, or files of the audit log's archive."""
     lacking: Annotated[str, AtMost(LACKING_CHARS_MAX)] = ""
     """Names the files that only its site has, and why it lacks them."""
 

@@ -5,7 +5,8 @@ import base64
 import logging
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
@@ -15,6 +16,7 @@ from agent.daemon.audit.routes import Period
 from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.site_names import name_of
 from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.database.audit_segments import Row, mark_of, read_segment
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.database_write_requests import Scalar
@@ -135,13 +137,11 @@ class AdminEgressAudit:
 
     async def report(self, period: Period, jurisdiction: str) -> AuditReport:
         """See ``AuditOperations.report``."""
-        from agent.drivers.database.former_audit_logs import read_pages  # noqa: PLC0415 - loaded on first use
-
-        report = EgressReport(jurisdiction)
-        former_pages = read_pages(self._keys().directory)
+        report, archive, since_ms = EgressReport(jurisdiction), self._audit.archive, period.since_s * 1000
+        former_pages = self._read_former_logs(since_ms)
         while page := await asyncio.to_thread(next, former_pages, None):
             await asyncio.to_thread(_count, report, page, period)
-        async for rows in self._audit.pages():
+        async for rows in self._audit.pages(archive.last_before(since_ms) if archive else -1):
             await asyncio.to_thread(_count, report, rows, period)
         groups = self._site.identities.groups
         lines = report.lines(partial(receiver_of, self._site), groups)
@@ -173,6 +173,24 @@ class AdminEgressAudit:
         if report.access.rows:
             found.access = [*report.access.rows.values()]
         return found
+
+    def _read_former_logs(self, since_ms: float) -> Iterator[list[Row]]:
+        """Yield the entries that the present log does not continue. Blocks."""
+        from agent.drivers.database.former_audit_logs import read_pages  # noqa: PLC0415 - loaded on first use
+
+        others = self._audit.archive.list_others() if self._audit.archive else []
+        segments = {segment.end: segment for segment in others if segment.newest_ms >= since_ms}
+        page_ends = set()
+        # The export of a backup's database may have entries that were archived later.
+        for page in read_pages(self._keys().directory):
+            for row in page:
+                segments.pop(mark_of(row), None)
+            page_ends.add(mark_of(page[-1]))
+            yield page
+        for segment in segments.values():
+            with suppress(FileNotFoundError):
+                rows = read_segment(segment)
+                yield rows[max((place for place, row in enumerate(rows, 1) if mark_of(row) in page_ends), default=0) :]
 
     async def flows(self, selection: Selection) -> Flows:
         """See ``AuditOperations.flows``. A repeated call reads only the new entries."""

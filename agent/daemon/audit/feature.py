@@ -8,11 +8,13 @@ from agent.config.holding_kinds import AUDIT_LOG
 from agent.daemon.api.data_provenance import answer_with, no_data
 from agent.daemon.api.roles import View
 from agent.daemon.audit.egress import AdminEgressAudit, complete_decision
+from agent.daemon.audit.retention import AuditRetention
 from agent.daemon.audit.routes import routes
 from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
 from agent.daemon.core.holdings import always
+from agent.drivers.database.audit_archive import AuditArchive
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.database.deferred_audit_entries import write_deferred
 from agent.drivers.system.clock import wall_s
@@ -35,16 +37,19 @@ class AuditFeature(Feature):
 async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
     """Open the log; ``keys`` returns this site's current keys."""
     site = core.site
+    archive = AuditArchive(core.store, site.me, core.settings.audit_archive)
     log = await AuditLog.open(
         core.store,
         site=site.me,
         signer=core.signer,
         journal=core.settings.audit_journal,
+        archive=archive,
         describe=partial(complete_decision, site),
     )
     core.lifecycle.close_later(log.close)
     witnessing = await AuditWitnessing.open(site, log, core.store, core.mesh, core.signer)
     egress = AdminEgressAudit(site, log, witnessing, keys)
+    retention = AuditRetention(core, log, archive, keys)
 
     def record(question: str, admin: str, sender: SiteId) -> None:
         log.note(command_decision(question, admin, sender), int(wall_s() * 1000))
@@ -64,7 +69,8 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
         questions=[answer_with(DATA_FLOWS, egress.answer), answer_with(ACCEPT_AUDIT_LOG, witnessing.accept)],
         calls=[witnessing.wrap],
         checks=[no_data(lambda: for_each("audit-log", "problem", witnessing.reasons(), remedy))],
-        tasks=[partial(write_deferred, core.settings.identity_dir, log), witnessing.run],
+        slow_checks=[no_data(retention.checks)],
+        tasks=[partial(write_deferred, core.settings.identity_dir, log), witnessing.run, retention.run],
         log=log,
         egress=egress,
     )

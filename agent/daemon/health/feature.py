@@ -16,7 +16,6 @@ from agent.daemon.health.site_metrics import render_site
 from agent.daemon.health.site_report import SiteReport
 from agent.daemon.health.status import AdminStatus
 from agent.daemon.models.feature import ModelsFeature
-from agent.drivers.database.audit_log import AuditLog
 from agent.wire.questions import REPORT
 
 
@@ -27,7 +26,7 @@ class HealthFeature(Feature):
     commands: AdminCommands
 
 
-def wire_health(core: Core, audit: AuditLog, models: ModelsFeature) -> HealthFeature:
+def wire_health(core: Core, models: ModelsFeature) -> HealthFeature:
     """The status and the doctor also show the features that are added later."""
     settings, site = core.settings, core.site
 
@@ -48,7 +47,7 @@ def wire_health(core: Core, audit: AuditLog, models: ModelsFeature) -> HealthFea
         routes=[*status.routes(), *commands.routes(), *drain.routes(), *doctor.routes()],
         questions=[*asked.questions(), *drain.questions(), *restarting.questions(), answer_with(REPORT, report.answer)],
         checks=[no_data(restarting.checks)],
-        slow_checks=[no_data(lambda: limit_usage.checks(limit_usage.uses(site, audit, models.applications.here)))],
+        slow_checks=[no_data(lambda: limit_usage.checks(limit_usage.uses(site, models.applications.here)))],
         status=itemized(traffic.status),
         metrics=[open_to_members(lambda: render_site(site, settings.state_dir))],
         reconfigure=[asked.reconfigure],

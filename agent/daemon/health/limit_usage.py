@@ -4,8 +4,6 @@ from typing import NamedTuple
 
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.findings import Scope as FindingScope
-from agent.drivers.database.audit_log import AuditLog
-from agent.logic.audit.hash_chain import ENTRIES_MAX
 from agent.logic.serving.token_store import TOKENS_MAX
 from agent.logic.site.model_load_overrides import OVERRIDES_MAX
 from agent.logic.site.site import Site
@@ -26,11 +24,9 @@ class LimitUsage(NamedTuple):
     most: int
     mend: str
     scope: FindingScope = "cluster"
-    is_rolling: bool = False
-    """At the limit the oldest are replaced, so nothing is refused."""
 
 
-def uses(site: Site, audit: AuditLog, tokens_here: int) -> list[LimitUsage]:
+def uses(site: Site, tokens_here: int) -> list[LimitUsage]:
     """The use of every limit; ``tokens_here``: number of valid tokens that only this site knows."""
     catalog = site.catalog
     fleet = catalog.count_tokens()
@@ -68,14 +64,6 @@ def uses(site: Site, audit: AuditLog, tokens_here: int) -> list[LimitUsage]:
             "atoll model load NAME forgets all that unload versions of that model",
             "site",
         ),
-        LimitUsage(
-            "audit log entries",
-            min(audit.head.sequence, ENTRIES_MAX),
-            ENTRIES_MAX,
-            "atoll audit export FILE, now and then: the oldest entries make room for new ones",
-            "site",
-            is_rolling=True,
-        ),
     ]
 
 
@@ -89,7 +77,7 @@ def checks(found: list[LimitUsage]) -> list[Finding]:
     return [
         Finding(
             "limits",
-            "advice" if usage.is_rolling or usage.used < PROBLEM_SHARE * usage.most else "problem",
+            "advice" if usage.used < PROBLEM_SHARE * usage.most else "problem",
             _use_text(usage),
             usage.mend,
             usage.scope,

@@ -24,10 +24,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from agent.drivers.database.audit_archive import PAGE_ROWS, AuditArchive, read_stored
 from agent.drivers.database.audit_write_ahead_journal import COUNT_BITS, read_journal
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store import Store
-from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
+from agent.foundation.database_write_requests import Put, Scalar, Write
 from agent.foundation.errors import AtollError, Busy
 from agent.foundation.ids import SiteId
 from agent.foundation.read_only_dataclass import read_only
@@ -50,10 +51,7 @@ JOURNALED: Final = "audit.journaled"
 """Row of ``meta``: number of the last journal record that the chain has."""
 
 _LAST: Final = "SELECT sequence, entry, hash FROM audit ORDER BY sequence DESC LIMIT 1"
-_PAGE: Final = "SELECT sequence, entry, hash FROM audit WHERE sequence > ? ORDER BY sequence LIMIT ?"
 _ONE: Final = "SELECT sequence, entry, hash FROM audit WHERE sequence = ?"
-PAGE_ROWS: Final = 1000
-"""Rows in one page; reading them takes the store's thread about 10 ms."""
 
 _log = logging.getLogger(__name__)
 
@@ -108,6 +106,7 @@ class AuditLog:
         self._recorded = 0
         """Number of the last journal record that is in the chain or waits for its commit."""
         self._durable = head
+        self.archive: AuditArchive | None = None
         self.fault = ""
         """Why the last entries could not be written; empty if they were. Nothing may leave this site meanwhile."""
 
@@ -119,6 +118,7 @@ class AuditLog:
         site: SiteId,
         signer: Signer,
         journal: Path | None = None,
+        archive: AuditArchive | None = None,
         describe: Callable[[Decision], Decision] = lambda decision: decision,
     ) -> "AuditLog":
         """Continue the chain that the store holds, and add the entries that a crash left in the ``journal`` only.
@@ -128,10 +128,13 @@ class AuditLog:
         Raises:
             Corruption: its last entry is damaged.
             StoreFault: the store cannot be read.
-            OSError: the journal cannot be read.
+            OSError: the journal or the archive cannot be read.
         """
         last = await store.read(_last)
         opened = cls(store, site, signer, head_of(last), describe)
+        if archive is not None:
+            await archive.load()
+            opened.archive = archive
         if journal is not None:
             opened._journal, opened._recorded = journal, await store.read(_journaled)
             await opened.recover()
@@ -220,16 +223,26 @@ class AuditLog:
     async def pages(self, after: int = -1) -> AsyncIterator[list[Mapping[str, Scalar]]]:
         """Yield the rows after entry ``after``, ``PAGE_ROWS`` at a time, so that commits can run in between."""
         await self._catch_up()
-        while rows := await self._store.read(partial(_page, after=after)):
-            yield [dict(zip(("sequence", "entry", "hash"), row, strict=True)) for row in rows]
-            after = rows[-1][0]
+        while rows := await self._read_page(after):
+            yield rows
+            after = int(str(rows[-1]["sequence"]))
+
+    async def _read_page(self, after: int) -> list[Mapping[str, Scalar]]:
+        if self.archive is None:
+            return await read_stored(self._store, after, PAGE_ROWS)
+        if archived := await self.archive.read_page(after, PAGE_ROWS):
+            return archived
+        stored = await read_stored(self._store, after, PAGE_ROWS)
+        return await self.archive.read_page(after, PAGE_ROWS) or stored  # the next rows may have moved meanwhile
 
     async def last_before(self, at_ms: int) -> int:
-        """The number of the last entry before a time, so that ``pages`` need not begin with the first one.
+        """The number of an entry shortly before a time, so that ``pages`` need not begin with the first one.
 
         A clock that was set back may hide entries of the time in between.
         """
         await self._catch_up()
+        if self.archive is not None and self.archive.has_since(at_ms):
+            return self.archive.last_before(at_ms)
         return await self._store.read(partial(_last_before, at_ms=at_ms))
 
     async def _catch_up(self) -> None:
@@ -261,7 +274,6 @@ class AuditLog:
         if not self._batch.entries:
             return
         batch, self._batch = self._batch, _Batch()
-        batch.writes.sort(key=lambda write: isinstance(write, Delete))  # the store executes equal statements together
         if journaled := _last_journaled(batch):
             batch.writes.append(Put("meta", {"key": JOURNALED, "value": journaled}))
         try:
@@ -321,10 +333,6 @@ def _journaled(database: Database) -> int:
 
 def _last(database: Database) -> Mapping[str, Scalar] | None:
     return next(iter(list(database.query(_LAST))), None)
-
-
-def _page(database: Database, *, after: int) -> list[tuple[int, bytes, bytes]]:
-    return list(database.execute(_PAGE, [after, PAGE_ROWS]).fetchall())
 
 
 def _last_before(database: Database, *, at_ms: int) -> int:

@@ -5,26 +5,23 @@ A chain has one signer, so a site that is recovered with new keys cannot continu
 
 import json
 import sqlite3
-from base64 import b64encode
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
-from agent.drivers.database.audit_log import PAGE_ROWS
+from agent.drivers.database.audit_archive import PAGE_ROWS
+from agent.drivers.database.audit_segments import Row, as_json
 from agent.drivers.database.sqlite_files import open_copy
 from agent.drivers.system.keystore import Certificates
 from agent.drivers.system.state_files import move_into_place, open_replacement
-from agent.foundation.database_write_requests import Scalar
 from agent.foundation.errors import Corruption, Malformed
 from agent.foundation.ids import short
 from agent.logic.audit.export_verification import RECEIPTS_MAX, first_line, read_rows
 from agent.logic.audit.hash_chain import decoded
 from agent.wire.messagepack_codec import pack
-
-Row = Mapping[str, Scalar]
 
 FOLDER: Final = "former-audit-logs"
 
@@ -46,7 +43,7 @@ def keep_log(database_copy: Path, owner: Certificates, identity_dir: Path) -> No
         with open_replacement(draft) as file:
             file.write(f"{_describe(database, owner)}\n".encode())
             for row in chain([first], rows):
-                file.write(f"{json.dumps(_as_json(row))}\n".encode())
+                file.write(f"{json.dumps(as_json(row))}\n".encode())
     began = datetime.fromtimestamp(decoded(first).at_ms / 1000, UTC)
     path = folder / f"{began:%Y%m%d-%H%M%S}-{short(owner.identity.site)}-{decoded(first).sequence}.jsonl"
     if path.exists() and _count_entries(path) >= _count_entries(draft):
@@ -67,7 +64,7 @@ def read_pages(identity_dir: Path) -> Iterator[list[Row]]:
 
 
 def _read_new_pages(path: Path, last_rows: dict[str, Row]) -> Iterator[list[Row]]:
-    """A full chain drops its oldest entries, so a later export of it has another name, and overlaps the earlier."""
+    """Old entries leave the database, so a later export of a chain has another name, and overlaps the earlier."""
     owner = path.stem.rpartition("-")[0].rpartition("-")[2]
     rows = _read_file(path)
     if owner in last_rows and last_rows[owner] not in rows:  # the search skips the overlap
@@ -101,10 +98,6 @@ def _describe(database: sqlite3.Connection, owner: Certificates) -> str:
     with suppress(sqlite3.DatabaseError, UnicodeDecodeError):
         query = "SELECT receipt, passport FROM receipts JOIN peers ON witness = site LIMIT ?"
         for receipt, passport in database.execute(query, [RECEIPTS_MAX]):
-            receipts.append(_as_json({"receipt": receipt, "passport": passport}))
-    proof = _as_json({"site": owner.identity.site.hex(), "root": owner.root, "passport": pack(owner.passport)})
+            receipts.append(as_json({"receipt": receipt, "passport": passport}))
+    proof = as_json({"site": owner.identity.site.hex(), "root": owner.root, "passport": pack(owner.passport)})
     return first_line(owner.identity.claims.cluster, {**proof, "receipts": receipts})
-
-
-def _as_json(row: Row) -> Row:
-    return {key: b64encode(value).decode() if isinstance(value, bytes) else value for key, value in row.items()}

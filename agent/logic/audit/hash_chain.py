@@ -4,15 +4,14 @@ An entry is on disk before the data leaves. Each entry has the hash of the one b
 removed or inserted without breaking all later ones. Other sites know the number and hash of the last entry
 (``witnesses``), so entries cannot be cut off at the end unnoticed either.
 
-The chain keeps ``ENTRIES_MAX`` entries; the oldest is deleted in the transaction that appends the newest. The rest can
-still be verified from its first entry on.
+If the operator has the oldest entries deleted by their age, the rest can still be verified from its first entry on.
 """
 
 import hashlib
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Final, Literal
 
-from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
+from agent.foundation.database_write_requests import Put, Scalar, Write
 from agent.foundation.errors import Corruption, Malformed
 from agent.foundation.ids import SiteId
 from agent.foundation.read_only_dataclass import read_only
@@ -21,9 +20,6 @@ from agent.wire.limits import NAME_CHARS_MAX
 from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Site
 from agent.wire.messagepack_codec import AtMost, Length, omitted, pack, unpack
 from agent.wire.residency_matching import RulesDigest
-
-ENTRIES_MAX: Final = 500_000
-"""About 200 MB, or six days at one forwarded request a second. Export the log to keep more."""
 
 ENTRY_BYTES_MAX: Final = 8192
 """Room for 64 jurisdictions of 64 characters, four texts of 200 and six names."""
@@ -119,7 +115,7 @@ class AuditChain:
         commit fails, ``rewind`` to the head before it; the decision must not be carried out then.
 
         Returns:
-            The row to insert, the oldest row to delete if the chain is full, and the new head.
+            The row to insert, and the new head.
         """
         entry = AuditEntry(self.head.sequence + 1, self.head.hash, at_ms, decision)
         body = pack(entry)
@@ -129,11 +125,8 @@ class AuditChain:
             "entry": pack(SignedEntry(body, self._signer.sign(head.hash))),
             "hash": head.hash,
         }
-        writes: tuple[Write, ...] = (Put("audit", row),)
-        if head.sequence > ENTRIES_MAX:
-            writes = (*writes, Delete("audit", (head.sequence - ENTRIES_MAX,)))
         self.head = head
-        return writes, head
+        return (Put("audit", row),), head
 
     def rewind(self, head: Head) -> None:
         """Forget entries after ``head``, which were not committed."""

@@ -14,7 +14,7 @@ from agent.logic.audit.hash_chain import Decision
 
 AGAIN_S: Final = 120.0
 REFUSALS_MAX: Final = 64
-"""Most distinct refusals: at most 46,000 entries a day, of the 500,000 that the chain keeps."""
+"""Most distinct refusals: at most 46,000 entries a day."""
 TEXT_CHARS_MAX: Final = 200
 """As the texts of ``Decision``."""
 

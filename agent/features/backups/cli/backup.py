@@ -29,6 +29,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.state.store_interface import LabelFilter
 from agent.daemon.state.stores import BACKED_UP, get_dataset_store, list_backed_up_stores, require_readable
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.database.audit_segments import list_segments, select_newest
 from agent.drivers.database.deferred_audit_entries import defer_entry
 from agent.drivers.database.sqlite_files import DamagedContent, check_pages, is_empty, open_copy
 from agent.drivers.system import keystore
@@ -65,6 +66,8 @@ class Contents:
     blobs: Sequence[Digest] = ()
     has_only_copies: bool = False
     """Whether ``blobs`` has all that no other site has."""
+    audit_bytes_max: int = sys.maxsize
+    """Room for the archive of the audit log."""
 
 
 def back_up(args: argparse.Namespace) -> int:
@@ -146,7 +149,6 @@ def write_site(
         "has_tensor_meanings": bool(memories),
         "has_usage": StateFile.USAGE in stores,
         "has_keys": found.identity_dir / "site.key" in contents.identity_files,
-        "has_files": bool(contents.blobs),
         "has_only_copies": contents.has_only_copies,
     }
     damaged: list[Digest] = []
@@ -175,8 +177,16 @@ def write_site(
             for dataset in contents.datasets
             for path, file in get_dataset_store().open_copies(found, dataset)
         )
-        of_tensors = _open_in_turn(found, memories)
-        everything = chain(parts, of_tensors, of_samples, open_blobs(found.blobs_dir, contents.blobs, damaged))
+        archive = list_segments(found.audit_archive)  # after the database's copy, which then continues it
+        segments = [segment.path for segment in select_newest(archive, contents.audit_bytes_max)]
+        about["has_files"] = bool(contents.blobs or segments)
+        about["audit_files_left_out"] = len(archive) - len(segments)
+        everything = chain(
+            parts,
+            _open_in_turn(found, [*memories, *segments]),
+            of_samples,
+            open_blobs(found.blobs_dir, contents.blobs, damaged),
+        )
         _check(file, secret, write_backup(file, secret, about, everything, recipients))
     return {**about, "damaged_files": [digest.hex() for digest in damaged]}
 
@@ -184,7 +194,7 @@ def write_site(
 def _open_in_turn(found: SiteSettings, paths: Collection[Path]) -> Iterator[tuple[str, BinaryIO]]:
     """A site may have more models than a process may open files."""
     for path in paths:
-        with path.open("rb") as file:
+        with suppress(FileNotFoundError), path.open("rb") as file:  # or it has expired meanwhile
             yield STATE + str(path.relative_to(found.state_dir)), file
 
 

@@ -3,7 +3,7 @@
 ===============  =====================================================================
 ``backup.json``  version of this format, of Atoll and of the database; site; time
 ``atoll.toml``   the site's settings
-``state/``       database, audit journal, keys, certificates, totals, usage, meanings of tensors, and samples
+``state/``       database, audit log, keys, certificates, totals, usage, meanings of tensors, and samples
 ``state/blobs/`` files of models, jobs and shared datasets, each under its digest
 ===============  =====================================================================
 
@@ -39,7 +39,7 @@ FORMAT_WITH_DATA = 2
 FORMAT_WITH_TENSORS = 3
 """With the meanings of tensors or with usage, which 0.4 would take for damage."""
 FORMAT_WITH_FILES = 4
-"""With blobs, which 0.6 would take for damage."""
+"""With blobs or the archive of the audit log, which 0.6 would take for damage."""
 ABOUT = "backup.json"
 SETTINGS = "atoll.toml"
 STATE = "state/"
@@ -52,7 +52,7 @@ KEY_FILE_BYTES_MAX = 1 << 16
 
 _STATE_FILE = re.compile(
     r"state/(atoll\.db(-wal)?|(totals|usage)\.db|audit\.journal|blobs/[0-9a-f]{64}"
-    r"|(identity|samples|tensor-meanings)(/[^/.][^/]*)+)"
+    r"|(identity|audit-archive|samples|tensor-meanings)(/[^/.][^/]*)+)"
 )
 """Files that may be unpacked. None is outside the state folder, whoever made the archive."""
 _MADE_AT_MAX = 1e11

@@ -41,10 +41,17 @@ def write_ordered(order: BackupOrder) -> BackupWritten:
         return is_allowed
 
     files = [path for path in list_identity_files(settings) if not _is_secret(path, settings.identity_dir)]
-    contents = Contents(config, files, order.datasets, is_kept, [*map(Digest, order.blobs)], order.has_only_copies)
+    blobs = [*map(Digest, order.blobs)]
+    contents = Contents(config, files, order.datasets, is_kept, blobs, order.has_only_copies, order.audit_bytes_max)
     client = AdminClient(Path(order.socket))
     about = write_site(Path(order.file), settings, client, contents, BackupKey.generate(), order.recipients)
-    return BackupWritten(about["made_at"], has_labelled_usage, len(about["damaged_files"]))
+    return BackupWritten(
+        about["made_at"],
+        has_labelled_usage,
+        about["has_files"],
+        len(about["damaged_files"]),
+        about["audit_files_left_out"],
+    )
 
 
 def _is_secret(path: Path, identity_dir: Path) -> bool:

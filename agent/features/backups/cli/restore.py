@@ -24,6 +24,7 @@ from agent.config.holding_kinds import AUDIT_LOG, KINDS, LOCAL_MODELS, ONLY_COPI
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
 from agent.daemon.state.stores import RESTORED, get_dataset_store, list_backed_up_stores, require_readable
+from agent.drivers.database.audit_segments import restore_segments
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for, replace_newer
 from agent.drivers.database.store_schema import SCHEMA_VERSION
@@ -115,6 +116,7 @@ def _restore_stores(staged: Path, found: SiteSettings) -> dict[str, Any]:
     for store in list_backed_up_stores():
         outcome[store.name] = store.restore(staged / store.entry, found.state_dir / store.entry)
     restore_memories(staged / found.tensors_dir.name, found.tensors_dir)
+    restore_segments(staged / found.audit_archive.name, found.audit_archive)
     outcome["files_kept"] = bool(LOCAL_MODELS.files(found))
     outcome["files_restored"] = restore_blobs(staged, found.blobs_dir)
     return outcome

@@ -2,7 +2,7 @@
 
 import asyncio
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -94,6 +94,7 @@ class BackupMaker:
             groups=core.site.trust.groups,
             blobs=tuple(files.sizes),
             has_only_copies=not files.lacking,
+            audit_bytes_max=room[0] - sum(files.sizes.values()),
         )
         outcome = await run_process_async(
             module_command("agent.features.backups.cli.backup_writer"), WRITE_S_MAX, stdin=pack(order)
@@ -107,8 +108,7 @@ class BackupMaker:
             if await get_dataset_store().select_places(core, dataset, places) != places:
                 raise Busy("the residency of the samples has changed during the backup")
 
-        if written.damaged_files:
-            files.lacking.insert(0, f"{written.damaged_files} damaged files (atoll blobs verify names them)")
+        files.lacking[:0] = _describe_unwritten(written, room[1])
         keys = self._keys()
         is_restricted = has_residency or bool(samples) or files.has_residency or written.has_labelled_usage
         description = BackupDescription(
@@ -121,7 +121,7 @@ class BackupMaker:
             places=tuple(sorted({keys.identity.claims.jurisdiction, *places})) if is_restricted else (),
             omitted=tuple(sample_set.dataset for sample_set in wanted if sample_set not in samples),
             damaged=tuple(damaged),
-            has_files=bool(files.sizes),
+            has_files=written.has_files,
             lacking=files.describe_lacking()[:LACKING_CHARS_MAX],
         )
         signed = sign_backup(description, core.signer.sign, CertificateChain(keys.chain))
@@ -200,6 +200,13 @@ class BackupMaker:
             if stored.path != newest.path:
                 stored.delete()
         return newest
+
+
+def _describe_unwritten(written: BackupWritten, limit: str) -> Iterator[str]:
+    if written.damaged_files:
+        yield f"{written.damaged_files} damaged files (atoll blobs verify names them)"
+    if written.audit_files_left_out:
+        yield f"the {written.audit_files_left_out} oldest files of the audit log (they do not fit into {limit})"
 
 
 def _measure_file(path: Path) -> int:

@@ -22,6 +22,7 @@ class BackupOrder:
     blobs: tuple[bytes, ...] = ()
     has_only_copies: bool = False
     """Whether ``blobs`` has all that no other site has."""
+    audit_bytes_max: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,4 +31,6 @@ class BackupWritten:
 
     made_at: float
     has_labelled_usage: bool
+    has_files: bool
     damaged_files: int
+    audit_files_left_out: int

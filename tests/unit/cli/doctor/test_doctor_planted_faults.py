@@ -107,7 +107,7 @@ def doctor_of(world: World, node: Node, listen: ListenSection) -> AdminDoctor:
             AdminApplications(unused, TokenStore([]), listen, site).check(),
             *AdminTrust(site.trust, driver, unused, unused, unused, list).checks(),
             *removed_key_checks.checks(site),
-            *limit_usage.checks(limit_usage.uses(site, SimpleNamespace(head=SimpleNamespace(sequence=0)), 0)),
+            *limit_usage.checks(limit_usage.uses(site, 0)),
         ]
     )
 

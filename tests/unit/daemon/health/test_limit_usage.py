@@ -18,9 +18,6 @@ def test_a_limit_that_comes_near_is_advice_first_and_then_a_problem() -> None:
     rows = checks(near)
     assert [(row.severity, row.remedy) for row in rows] == [("advice", "revoke"), ("problem", "revoke")]
     assert (rows[0].name, rows[0].evidence) == ("limit of sites", "7,000 of 10,000 sites")
-    assert checks([LimitUsage("entries", 10, 10, "export", is_rolling=True)])[0].severity == "advice", (
-        "nothing is refused"
-    )
 
 
 def test_every_limit_is_read_from_the_site() -> None:
@@ -39,12 +36,7 @@ def test_every_limit_is_read_from_the_site() -> None:
         trust=SimpleNamespace(height=3, groups=()),
         site_blobs=SimpleNamespace(overrides=()),
     )
-    audit = SimpleNamespace(head=SimpleNamespace(sequence=10**9))
-    found = {usage.what: usage for usage in uses(cast("Any", site), cast("Any", audit), 4)}
+    found = {usage.what: usage for usage in uses(cast("Any", site), 4)}
     assert found["sites"].used == 5
     assert found["tokens for the fleet"].used == 2
-    assert found["audit log entries"].used == found["audit log entries"].most
-    assert [usage.what for usage in found.values() if usage.used >= usage.most] == [
-        "catalog documents in use",
-        "audit log entries",
-    ]
+    assert [usage.what for usage in found.values() if usage.used >= usage.most] == ["catalog documents in use"]

@@ -2,10 +2,9 @@ from typing import Any
 
 import pytest
 
-from agent.foundation.database_write_requests import Delete, Put, Scalar
+from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.errors import Corruption
 from agent.foundation.ids import SiteId
-from agent.logic.audit import hash_chain as chain_module
 from agent.logic.audit.hash_chain import FINDINGS_MAX, START, AuditChain, Decision, Head, Verifier, head_of
 from tests.unit.logic.membership.mesh_of_statements import Notary
 
@@ -103,22 +102,9 @@ def test_a_chain_of_another_site_is_not_ours() -> None:
     assert check(rows) == []
 
 
-def test_an_old_entry_leaves_when_the_chain_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chain_module, "ENTRIES_MAX", 3)
-    chain = AuditChain(signer=Notary(ME))
-    rows: dict[int, dict[str, Scalar]] = {}
-    for n in range(8):
-        writes, _ = chain.append(decision(f"{n}"), n)
-        for write in writes:
-            match write:
-                case Put():
-                    rows[chain.head.sequence] = dict(write.row)
-                case Delete():
-                    (gone,) = write.key
-                    assert isinstance(gone, int)
-                    del rows[gone]
-    assert sorted(rows) == [6, 7, 8]
-    assert check([rows[n] for n in sorted(rows)], chain.head) == []
+def test_no_entry_leaves_however_long_the_chain_is() -> None:
+    (put,), _ = AuditChain(signer=Notary(ME), head=Head(10**9, bytes(32))).append(decision("x"), 1)
+    assert isinstance(put, Put)
 
 
 def test_rewinding_forgets_what_was_not_written() -> None:

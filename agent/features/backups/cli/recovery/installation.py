@@ -18,6 +18,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.core.startup_state_loading import mark_restored
 from agent.daemon.core.witness_record_state import SECRET_FILE
 from agent.daemon.state.stores import RESTORED, get_dataset_store, list_backed_up_stores, require_readable
+from agent.drivers.database.audit_segments import restore_segments
 from agent.drivers.database.former_audit_logs import keep_log, list_logs
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
@@ -131,6 +132,7 @@ def _restore_other_stores(backup: Source, settings: SiteSettings, report: Report
         if outcome := store.restore(backup.folder / store.entry, settings.state_dir / store.entry):
             report.restored.append(f"{store.title}: {outcome}")
     restore_memories(backup.folder / StateFolder.TENSOR_MEANINGS, settings.tensors_dir)
+    restore_segments(backup.folder / StateFolder.AUDIT_ARCHIVE, settings.audit_archive)
     if count := restore_blobs(backup.folder, settings.blobs_dir):
         report.restored.append(f"{count:,} files of models, jobs and shared datasets")
 

@@ -21,6 +21,7 @@ from agent.daemon.core.revoked_code import copy_revocations
 from agent.daemon.core.startup_state_loading import BOOT_EPOCH_JUMP, barred_because, raise_boot_epoch
 from agent.daemon.state import stores
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.database.audit_segments import read_segment, write_segment
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for
 from agent.drivers.system import age_encryption, keystore
@@ -247,6 +248,17 @@ def test_files_come_back_and_a_damaged_one_is_reported(founded, bare, tmp_path, 
         said = bare("restore", tmp_path / name, "--config", founded, "--replace", *secret).out
         assert (BlobStore(folder).list(), "push them again" in said) == (blobs, not blobs)
     assert asyncio.run(BlobStore(folder).verified_path(intact)).read_bytes() == model
+
+
+def test_the_archive_of_the_audit_log_comes_back(founded, bare, tmp_path, secret):
+    folder = load(founded).audit_archive
+    (put,), _ = AuditChain(signer=Mock(sign=lambda _: bytes(64))).append(Decision("other", "", bytes(32), (), 0), 1)
+    segment = write_segment(folder, bytes(32), "{}", [put.row])
+    assert bare("backup", tmp_path / "file", "--config", founded, *secret).code == 0
+    shutil.rmtree(folder)
+    done = bare("restore", tmp_path / "file", "--replace", "--config", founded, "--json", *secret)
+    assert json.loads(done.out)["format"] == backup_file.FORMAT_WITH_FILES
+    assert read_segment(segment) == [put.row]
 
 
 def test_restoring_a_metered_site_says_which_models_wait_for_the_night(founded, bare, tmp_path, secret):
