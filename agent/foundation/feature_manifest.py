@@ -57,6 +57,9 @@ class Commands(NamedTuple):
     dataset_checks: tuple[Reference, ...] = ()
     """For ``atoll doctor``. Each takes a data set's name, its settings and the folder of samples, and returns the
     ``Finding`` of a problem, or None."""
+    new_site: tuple[Reference, ...] = ()
+    """For ``atoll init`` and ``atoll join``, if they write the settings file. Each takes the ``SiteSettings``, and
+    returns a ``FeatureSetup`` (``agent.cli.site.new_site_features``)."""
 
 
 class ModelWorker(NamedTuple):

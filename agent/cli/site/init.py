@@ -21,6 +21,7 @@ from agent.cli.site.local_site_takeover import (
     write_carried_settings,
 )
 from agent.cli.site.location_prompts import ask_address, ask_place
+from agent.cli.site.new_site_features import set_up_features
 from agent.cli.site.new_site_files import (
     add_settings,
     all_or_nothing,
@@ -105,11 +106,11 @@ def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
             passphrase=secret,
         )
         keep_root_certificate(result.keys.root, config)
+        remarks = set_up_features(config, settings) if is_written and local_site is None else []
         adopt(settings, config)
     notes += add_settings(config, announce_setting(args) | consents)
-    remarks = []
     if local_site is not None:
-        remarks = describe_models(local_site)
+        remarks += describe_models(local_site)
         notes += finish_takeover(local_site, config, {} if is_written else carried)
     keys = result.keys
     if args.json:

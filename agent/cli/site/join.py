@@ -26,6 +26,7 @@ from agent.cli.site.enrolment import enrol
 from agent.cli.site.environment_proxy import keep_proxy
 from agent.cli.site.join_client import REFUSED, ConnectOptions, IssuedCredentials, admit
 from agent.cli.site.member_move import move_member
+from agent.cli.site.new_site_features import set_up_features
 from agent.cli.site.new_site_files import (
     add_settings,
     announce_setting,
@@ -197,6 +198,7 @@ def join_cluster(
     keep_root_certificate(done.root, config)
     taken_over = [] if returning else [store.take_over(settings, done) for store in list_stores()]
     usage = "; ".join(filter(None, taken_over))
+    remarks = set_up_features(config, settings) if is_written else []
     adopt(settings, config)
     claims = done.identity.claims
     facts: dict[str, object] = {
@@ -216,6 +218,7 @@ def join_cluster(
         "settings": is_written and config,
         "proxy": is_proxy_new and f"{admission.proxy}, from the environment: there is no direct connection",
         "usage": usage,
+        "note": "; ".join(remarks),
     }
     return Joined(facts, describe_member(done), {title: str(text) for title, text in details.items() if text}, notes)
 

@@ -27,6 +27,7 @@ MANIFEST = Manifest(
             "cli.restore:restore",
             "cli.recovery.command:recover",
         ),
+        new_site=("cli.new_site:set_up_backups",),
     ),
     daemon=Daemon(
         wirings=(OnDemand("daemon.feature:wire_backups", "daemon.dormant:DORMANT"),),

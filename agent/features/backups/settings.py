@@ -25,6 +25,15 @@ def _are_public_keys(recipients: Sequence[str]) -> str | None:
     return None
 
 
+def _is_public_key(recipient: str) -> str | None:
+    return _are_public_keys([recipient]) if recipient else None
+
+
+def locate_default_key(identity_dir: Path) -> Path:
+    """Return where the secret key of ``default_recipient`` is until the operator takes it."""
+    return identity_dir / "operator" / "backup.key"
+
+
 @dataclass(frozen=True, slots=True)
 class BackupsSection:
     """Backups that the site makes by itself, and those that it holds. See docs/operate/backup.md."""
@@ -33,7 +42,12 @@ class BackupsSection:
         (), DELEGATED, is_live=True, holds_secret=_has_secret_key
     )
     """Public keys from `atoll backups key`. Whoever has one of their secret keys can read the site's backups, with its
-    database and this file. Empty: the site makes no backups."""
+    database and this file. Empty: the site uses `default_recipient`, or makes no backups."""
+
+    default_recipient: Annotated[str, _is_public_key] = setting(
+        "", FILE_ONLY, is_live=True, holds_secret=lambda text: _has_secret_key([text])
+    )
+    """The public key that `atoll init` or `atoll join` has made. It is used while `recipients` is empty."""
 
     folder: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, is_live=True, example="/mnt/backups")
     """An existing directory on another disk, which gets the backups instead of other sites. Sites can share it."""
@@ -61,6 +75,10 @@ class BackupsSection:
 
     hold_mib: Annotated[int, AtLeast(0, high=1 << 30)] = setting(10_240, ANY_ADMIN, is_live=True)
     """Disk space for the backups of other sites, MiB. One site gets at most half of it. 0: accept none."""
+
+    def list_recipients(self) -> tuple[str, ...]:
+        """Return the keys to which backups are encrypted; none if the site makes no backups."""
+        return self.recipients or tuple(filter(None, [self.default_recipient]))
 
     def has_samples(self, fleet: FleetSection) -> bool:
         """By default, raw rows get only into backups that the operator has set up, and no admin can redirect."""

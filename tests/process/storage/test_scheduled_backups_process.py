@@ -14,6 +14,8 @@ import pytest
 from chromium import Chromium
 from daemon_cluster import admit, found, running, scratch, start_together, token_for, wait_for
 
+from agent.cli.site.new_site_features import set_up_features
+from agent.config.read import load
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
 from agent.features.backups.cli.backup_file import read_backup, read_backup_key
@@ -71,6 +73,28 @@ def held(holder, name):
 
 def back_up(site):
     return site.json("backups", "now")["id"]
+
+
+def test_a_new_site_backs_itself_up_without_its_samples(fleet):
+    lyon = fleet.lyon
+    set_up_features(lyon.config, load(lyon.config))
+    key = lyon.identity_dir / "operator/backup.key"
+    SampleStore(lyon.state_dir / "samples/visits").close()
+    lyon.cli("reload")
+    wait_for(lambda: standing(lyon)["held_at"] == ["bonn", "hub"], 60, "both hold it", [lyon])
+    assert (standing(lyon)["state"], f"move {key}" in standing(lyon)["note"]) == ("at risk", True)
+    key = key.rename(fleet.folder / "lyon.key")
+    wait_for(lambda: standing(lyon)["state"] == "good", 30, "the key is safe", [lyon])
+    with Path(lyon.admin.post("/1/backups/fetch", {"id": listed(lyon)[0]})["file"]).open("rb") as file:
+        parts = [name for name, _ in read_backup(file, read_backup_key(key))]
+    assert "state/atoll.db" in parts
+    assert not [name for name in parts if "samples" in name or "backup.key" in name]
+
+    lyon.configure(fleet.hidden)
+    lyon.cli("reload")
+    for folder in (lyon.state_dir / "samples/visits", *fleet.folder.glob("**/backups/held/lyon.*")):
+        shutil.rmtree(folder)
+    shutil.rmtree(lyon.state_dir / "backups/own")
 
 
 def test_one_setting_backs_the_only_hub_up_to_shops_behind_nat(fleet):

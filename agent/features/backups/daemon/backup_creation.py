@@ -88,7 +88,7 @@ class BackupMaker:
             config=str(core.config or DEFAULT_PATH),
             state_dir=str(settings.state_dir),
             socket=str(settings.admin_socket),
-            recipients=settings.get_section(BackupsSection).recipients,
+            recipients=settings.get_section(BackupsSection).list_recipients(),
             datasets=datasets,
             places=tuple(sorted(places)),
             groups=core.site.trust.groups,

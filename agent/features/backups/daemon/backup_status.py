@@ -1,6 +1,6 @@
 """Judges how well this site is backed up, for the doctor and the web UI."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Final, Literal
 
@@ -40,6 +40,8 @@ class Round:
     failures: list[str] = field(default_factory=list)
     """The round is repeated soon because of these."""
     warnings: list[str] = field(default_factory=list)
+    unclaimed_key: str = ""
+    """The path of the site's default key, while no operator has taken it."""
     remark: str = ""
     """What the operator should know, although it is as the settings say."""
 
@@ -56,6 +58,8 @@ class BackupStatus:
     note: str = ""
     made_at: float | None = None
     held_at: tuple[str, ...] = ()
+    is_relied_on: bool = True
+    """False until the operator has the key. A site that is not set up yet must not fail its checks from the start."""
 
     def finding(self) -> Finding:
         """Say it for the doctor and for alerts."""
@@ -67,7 +71,7 @@ class BackupStatus:
             evidence = f"the last good backup is from {made:%Y-%m-%d %H:%M} UTC, held at {', '.join(self.held_at)}"
         return Finding(
             "backups",
-            _SEVERITIES[self.state],
+            _SEVERITIES[self.state] if self.is_relied_on or self.state == "waiting" else "advice",
             "; ".join(filter(None, (evidence, self.note))),
             "`atoll backups now` tries immediately (docs/operate/backup.md)",
             readers=Audience.DOCTOR | Audience.ALERTS,
@@ -80,7 +84,14 @@ def judge(last: Round | None, began_at: float, every_s: float, now: float, runni
         return BackupStatus("none", "the first check since the start does not end; a disk may hang")
     if last is None:
         return BackupStatus("waiting", "the first check since the start is under way")
+    status = _judge_round(last, began_at, every_s, now, running_s)
+    return replace(status, is_relied_on=not last.unclaimed_key)
+
+
+def _judge_round(last: Round, began_at: float, every_s: float, now: float, running_s: float) -> BackupStatus:
     notes = [*last.failures, *last.warnings]
+    if last.unclaimed_key:
+        notes.append(f"its key would be lost with this disk, so move {last.unclaimed_key} to a safe place")
     age_s_max = 2 * every_s + GRACE_S
     held = [backup for backups in last.held.values() for backup in backups if backup.description.began_at == began_at]
     if not held:

@@ -28,13 +28,18 @@ NO_BACKUPS: Final = Finding(
 
 
 def announce_backups(capabilities: SiteCapabilities, settings: SiteSettings) -> SiteCapabilities:
-    """Privacy budgets and the statements about erasures depend on what the backups have."""
+    """Privacy budgets and the statements about erasures depend on what the backups have.
+
+    Budgets wait for witnesses only where the operator has chosen that with ``recipients``. Elsewhere a restored one
+    must be confirmed.
+    """
     part = settings.get_section(BackupsSection)
     return replace(capabilities, makes_backups=bool(part.recipients), backs_up_samples=part.has_samples(settings.fleet))
 
 
 def _is_used(core: Core) -> bool:
-    return bool(core.settings.get_section(BackupsSection).recipients) or os.path.exists(core.settings.backups_dir)  # noqa: PTH110 - never raises
+    makes_backups = bool(core.settings.get_section(BackupsSection).list_recipients())
+    return makes_backups or os.path.exists(core.settings.backups_dir)  # noqa: PTH110 - never raises
 
 
 VIEWS: Final = [View("backups", "Backups", "backups.js", "viewer", position=82, is_used=_is_used)]

@@ -74,7 +74,7 @@ class AdminBackups:
 
     def reconfigure(self, settings: SiteSettings) -> None:
         """Load the schedule when it is first wanted, because its modules take memory."""
-        if settings.get_section(BackupsSection).recipients and self._schedule is None:
+        if settings.get_section(BackupsSection).list_recipients() and self._schedule is None:
             from agent.features.backups.daemon.backup_creation import BackupMaker  # noqa: PLC0415
             from agent.features.backups.daemon.schedule import BackupSchedule  # noqa: PLC0415
 
@@ -89,7 +89,7 @@ class AdminBackups:
 
     def standing(self) -> BackupStatus:
         """Say how well the site is backed up."""
-        if self._schedule is None or not self._core.settings.get_section(BackupsSection).recipients:
+        if self._schedule is None or not self._core.settings.get_section(BackupsSection).list_recipients():
             return BackupStatus("off")
         return self._schedule.standing()
 
@@ -109,7 +109,7 @@ class AdminBackups:
         return BackupFiles(titles=sorted({group.title for group in groups}), digests=sorted(digests))
 
     async def _back_up_now(self) -> MadeBackup:
-        if self._schedule is None or not self._core.settings.get_section(BackupsSection).recipients:
+        if self._schedule is None or not self._core.settings.get_section(BackupsSection).list_recipients():
             raise Refused(
                 "this site makes no scheduled backups",
                 why="backups.recipients is not set",

@@ -8,6 +8,7 @@ import asyncio
 import hmac
 import logging
 import math
+import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -32,7 +33,7 @@ from agent.features.backups.daemon.search import search_backups
 from agent.features.backups.drivers.backup_folder import StoredBackup
 from agent.features.backups.logic.backup_plan import Holder, find_period, rank_holders, select_surplus
 from agent.features.backups.logic.backup_signing import Backup
-from agent.features.backups.settings import BackupsSection
+from agent.features.backups.settings import BackupsSection, locate_default_key
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused, StoreFault
 from agent.foundation.ids import SiteId
@@ -41,7 +42,7 @@ from agent.wire.capability_levels import Capability, supports
 from agent.wire.residency_matching import is_within
 
 LOOK_S: Final = 2.0
-"""How often to look, in memory only, whether a round is needed."""
+"""How often to look, without asking any destination, whether a round is needed."""
 FOLDER_CHECK_S: Final = 60.0
 SITES_CHECK_S: Final = 6 * 3600.0
 """A check costs some 30 kB for each holder. A holder that goes or comes back causes one at once."""
@@ -85,7 +86,7 @@ class BackupSchedule:
         while True:
             await asyncio.sleep(LOOK_S)
             async with self._one_at_a_time:
-                if not self._core.settings.get_section(BackupsSection).recipients:
+                if not self._core.settings.get_section(BackupsSection).list_recipients():
                     self._last = self._circumstances = None
                     self._started_at = monotonic_s()
                 elif monotonic_s() >= self._next_at or self._circumstances != self._observe():
@@ -113,7 +114,14 @@ class BackupSchedule:
         living = {other for other in watched if other in members and members[other].state not in LOST}
         is_closed = site.transfers.closed_for_s(monotonic_s()) > 0
         starts = {other: members[other].record.boot_epoch for other in living}  # a holder may have been recovered
-        return self._core.reloading.wanted, site.identity.claims, self._find_period(wall_s()), is_closed, starts
+        period = self._find_period(wall_s())
+        return self._core.reloading.wanted, site.identity.claims, period, is_closed, starts, self._find_unclaimed_key()
+
+    def _find_unclaimed_key(self) -> str:
+        settings = self._core.settings
+        path = locate_default_key(settings.identity_dir)
+        is_used = not settings.get_section(BackupsSection).recipients
+        return str(path) if is_used and os.path.exists(path) else ""  # noqa: PTH110 - never raises
 
     def _find_period(self, at: float) -> int:
         every_s = self._core.settings.get_section(BackupsSection).every_hours * 3600
@@ -121,7 +129,7 @@ class BackupSchedule:
 
     async def _run_round(self, *, is_ordered: bool) -> Round:
         circumstances = self._observe()
-        outcome = Round()
+        outcome = Round(unclaimed_key=self._find_unclaimed_key())
         try:
             with as_store_fault("the backup cannot be made"):
                 await self._reconcile(outcome, is_ordered=is_ordered)
@@ -215,7 +223,9 @@ class BackupSchedule:
         settings, claims = self._core.settings.get_section(BackupsSection), self._core.site.identity.claims
         site = (claims.name, claims.jurisdiction, self._memory.began_at)
         residency = (sorted(labels), self._core.site.trust.groups, bool(settings.folder))
-        return sha256(orjson.dumps([settings.recipients, self._has_samples(), site, residency, settings_file])).digest()
+        return sha256(
+            orjson.dumps([settings.list_recipients(), self._has_samples(), site, residency, settings_file])
+        ).digest()
 
     def _is_due(self, newest: Backup, terms: bytes, holders: Sequence[Holder]) -> bool:
         description = newest.description

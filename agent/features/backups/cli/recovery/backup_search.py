@@ -18,7 +18,7 @@ from agent.features.backups.cli.recovery.sources import Source, keep_only_sample
 from agent.features.backups.cli.recovery.workspace import Workspace
 from agent.features.backups.daemon.search import FoundBackup, fetch_backup, search_backups
 from agent.features.backups.drivers.backup_folder import BackupFolder, StoredBackup, read_stored_backup
-from agent.features.backups.settings import BackupsSection
+from agent.features.backups.settings import BackupsSection, locate_default_key
 from agent.foundation.errors import AtollError, Corruption, NotFound, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.logic.identity.passphrase_normalization import normalized
@@ -178,6 +178,13 @@ class BackupSearch:
         return source
 
     def _require_key(self, found: FoundBackup) -> BackupKey:
+        default = locate_default_key(self._workspace.settings.identity_dir)
+        if (
+            self._key is None
+            and default.exists()
+            and not self._workspace.settings.get_section(BackupsSection).recipients
+        ):
+            self._key = read_backup_key(default)
         if self._key is None:
             raise UsageError(
                 f"{self._report.name} has the backup {_describe(found)}, which is encrypted",

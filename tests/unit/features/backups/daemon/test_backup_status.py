@@ -35,3 +35,8 @@ def test_a_start_raises_no_alarm_but_a_first_check_that_never_ends_does():
     assert finding(Round(silent=["hub"]), running_s=5).severity == "not_measured"
     assert finding(None, running_s=5).severity == "not_measured"
     assert finding(None).severity == "problem"
+
+
+def test_a_backup_whose_key_is_still_on_the_disk_is_never_good_and_no_problem_yet():
+    held, lost = (finding(Round(destinations, unclaimed_key="backup.key")) for destinations in (HELD, {}))
+    assert (held.severity, lost.severity, "move backup.key" in held.evidence) == ("advice", "advice", True)

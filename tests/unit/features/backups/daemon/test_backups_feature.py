@@ -22,6 +22,8 @@ def test_the_capabilities_follow_the_section(recipients, samples):
     ("text", "has_samples"),
     [
         ("", False),
+        ('default_recipient = "KEY"', False),
+        ('default_recipient = "KEY"\nfolder = "/mnt/backups"', True),
         ('recipients = ["KEY"]', True),
         ('recipients = ["KEY"]\nsamples = false', False),
         ('recipients = ["KEY"]\n[fleet]\ndelegate = ["datasets"]', True),
