@@ -53,7 +53,11 @@ class AuditArchive:
     async def load(self) -> None:
         """Find the segments that the database continues. After damage or a restore, its log may be another one."""
         segments = await asyncio.to_thread(list_segments, self._folder)
-        own = [one for one in segments if one.owner == short(self._site) and one.path.parent == self._folder]
+        own = [
+            segment
+            for segment in segments
+            if segment.owner == short(self._site) and segment.path.parent == self._folder
+        ]
         oldest = await read_stored(self._store, -1, 1) if own else []
         for segment in own:
             is_earlier = bool(oldest) and segment.last < _number(oldest[0])
@@ -66,9 +70,11 @@ class AuditArchive:
     def list_others(self) -> list[Segment]:
         """Return the segments of the site's former keys and interrupted logs, each once. Blocks."""
         own = {segment.end for segment in self._own}
-        found = (one for one in list_segments(self._folder) if one.end not in own)
-        others = (one for one in found if one.owner != short(self._site) or one.path.parent != self._folder)
-        return [*{one.end: one for one in others}.values()]
+        found = (segment for segment in list_segments(self._folder) if segment.end not in own)
+        others = (
+            segment for segment in found if segment.owner != short(self._site) or segment.path.parent != self._folder
+        )
+        return [*{segment.end: segment for segment in others}.values()]
 
     async def read_page(self, after: int, count: int) -> list[Row]:
         """Return the next rows after entry ``after``; none if the archive ends there."""
@@ -86,7 +92,8 @@ class AuditArchive:
 
     def last_before(self, at_ms: float) -> int:
         """Return a number up to which all entries are from before a time; -1 if the archive knows none."""
-        return max((one.last for one in takewhile(lambda one: one.newest_ms < at_ms, self._own)), default=-1)
+        earlier = takewhile(lambda segment: segment.newest_ms < at_ms, self._own)
+        return max((segment.last for segment in earlier), default=-1)
 
     def has_since(self, at_ms: int) -> bool:
         """Whether an entry in it is from that time or later."""

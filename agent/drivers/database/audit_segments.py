@@ -123,7 +123,9 @@ def select_newest(segments: Sequence[Segment], bytes_max: int) -> Iterator[Segme
     for segment in segments:
         log = segment.owner, segment.path.parent
         latest[log] = max(latest.get(log, 0), segment.newest_ms)
-    for segment in sorted(segments, key=lambda one: (latest[one.owner, one.path.parent], one.last), reverse=True):
+    for segment in sorted(
+        segments, key=lambda segment: (latest[segment.owner, segment.path.parent], segment.last), reverse=True
+    ):
         log = segment.owner, segment.path.parent
         with suppress(FileNotFoundError):
             size_bytes = segment.path.stat().st_size

@@ -42,8 +42,10 @@ def choose_stand_ins(vacancies: int, candidates: Sequence[Candidate], resting: C
         candidates: the best first.
         resting: stand-ins that do not answer, but are not dead yet.
     """
-    able = (one for one in candidates if one.is_keeping or one.has_room)
-    ranked = sorted(able, key=lambda one: (not (one.is_keeping and one.is_complete), not one.is_keeping))
-    keeping = [one.site for one in ranked if one.is_keeping]
-    others = [one.site for one in ranked if not one.is_keeping]
+    able = (candidate for candidate in candidates if candidate.is_keeping or candidate.has_room)
+    ranked = sorted(
+        able, key=lambda candidate: (not (candidate.is_keeping and candidate.is_complete), not candidate.is_keeping)
+    )
+    keeping = [candidate.site for candidate in ranked if candidate.is_keeping]
+    others = [candidate.site for candidate in ranked if not candidate.is_keeping]
     return [*keeping, *resting, *others][:vacancies]

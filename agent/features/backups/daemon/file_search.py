@@ -102,5 +102,7 @@ def _measure(blobs: BlobStore, files: Sequence[_Files]) -> list[FileGroup]:
             with suppress(NotFound, FileNotFoundError):
                 yield digest, blobs.size(digest)
 
-    groups = (FileGroup(one.title, one.residency, dict(measure(one.digests)), one.is_only_copy) for one in files)
+    groups = (
+        FileGroup(found.title, found.residency, dict(measure(found.digests)), found.is_only_copy) for found in files
+    )
     return [group for group in groups if group.sizes]
