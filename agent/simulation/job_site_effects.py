@@ -10,6 +10,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.logic.election.committee_selection import CommitteeCandidate
 from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.events import JobEvent, Metrics, Work
+from agent.logic.federation.state.job_register_transitions import ServedVersion
 from agent.logic.training.update_ranges import parts_of
 from agent.simulation.job_checks import Transfer, carried_of, mean_of, metrics_of, named
 from agent.simulation.job_early_attempts import EarlyAttempts
@@ -156,6 +157,10 @@ class SimulatedContext:
     def would_replace(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
         """Nothing else makes models here."""
         return False
+
+    def find_served(self, job: Job) -> ServedVersion:  # noqa: ARG002 - the protocol's shape
+        """The simulated job is the only one."""
+        return ServedVersion()
 
     def serves_named_rows(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
         """Simulated models have no columns."""

@@ -4,17 +4,16 @@ from agent.foundation.check_result import CheckResult
 from agent.logic.bundles.answer_checks import HELD_OUT, SOME_HELD_OUT, TENSORS
 from agent.logic.federation.rounds.early_stopping import evaluation_of_result
 from agent.logic.federation.rounds.publication_check import (
-    AUC_OF_GUESSES,
     IGNORES_INPUT,
     ONLY_NOISE,
     ONLY_TENSORS,
+    REFUSES_ROWS,
     UNTRAINED,
+    check_learning,
     has_trained_start,
-    ranks_well,
 )
 from agent.logic.federation.state.job_register_transitions import (
     NO_FINDINGS,
-    SKILL_LEAST,
     Evaluation,
     Findings,
     JobValue,
@@ -38,6 +37,8 @@ def list_checks(job: Job, value: JobValue | None, noise: float | None = None) ->
         findings = value.final.findings if value.final else NO_FINDINGS
         if has_trained_start(job, value.cycle.number):
             checks["start"] = _read_start_check(value.final)
+        if value.final and value.final.served_check:
+            checks["served"] = value.final.served_check
         checks["export"] = _check_export(job, value, findings)
         if ONLY_TENSORS in value.reason:
             checks["answers"] = ModelCheck(CheckResult.FAILED, ONLY_TENSORS)
@@ -59,30 +60,7 @@ def _check_learning(job: Job, value: JobValue, noise: float | None) -> ModelChec
     result = evaluation_of_result(job, value)
     if result is None or not result.metrics:
         return NO_METRICS
-    metrics = dict(result.all_metrics)
-    if job.privacy.epsilon:
-        return _check_noisy_learning(job, metrics, noise)
-    return _check_exact_learning(job, metrics, is_at_chance=result.is_at_chance)
-
-
-def _check_exact_learning(job: Job, metrics: dict[str, float], *, is_at_chance: bool) -> ModelCheck:
-    if "accuracy" not in metrics or metrics.get("chance", 1.0) >= 1:
-        return ModelCheck(CheckResult.NOT_MEASURED, "only a classifier's built-in metrics tell what guessing reaches")
-    figures = f"accuracy is {metrics['accuracy']:.4g}, and guessing reaches {metrics['chance']:.4g}"
-    if is_at_chance and ranks_well(job, metrics, 0.0):  # with a rare class, accuracy hardly moves
-        return ModelCheck(CheckResult.PASSED, f"auc is {metrics['auc']:.4g}, although {figures}")
-    if is_at_chance and metrics["accuracy"] - metrics["chance"] > SKILL_LEAST * (1 - metrics["chance"]):
-        return ModelCheck(CheckResult.NOT_MEASURED, f"{figures}, on too few held-out rows to tell")
-    return ModelCheck(CheckResult.FAILED if is_at_chance else CheckResult.PASSED, figures)
-
-
-def _check_noisy_learning(job: Job, metrics: dict[str, float], noise: float | None) -> ModelCheck:
-    if "auc" not in metrics:
-        return ModelCheck(CheckResult.NOT_MEASURED, "these noisy counts do not tell what guessing reaches")
-    figure = f"auc is {metrics['auc']:.4g}"
-    if noise is not None and ranks_well(job, metrics, noise):
-        return ModelCheck(CheckResult.PASSED, f"{figure}, and guessing reaches {AUC_OF_GUESSES}")
-    return ModelCheck(CheckResult.NOT_MEASURED, f"{figure}, which noise alone may explain; test the model before use")
+    return check_learning(job, result, noise)
 
 
 def _read_start_check(final: Evaluation | None) -> ModelCheck:
@@ -110,7 +88,7 @@ def _check_answers(findings: Findings) -> ModelCheck:
     if findings.refuted_by or not findings.rows:
         return ModelCheck(CheckResult.NOT_MEASURED, "it is not confirmed that requests get what was evaluated")
     if findings.rows == SOME_HELD_OUT:
-        return ModelCheck(CheckResult.FAILED, "as requests, some held-out rows get no prediction")
+        return ModelCheck(CheckResult.FAILED, REFUSES_ROWS)
     if findings.rows == HELD_OUT:
         return ModelCheck(CheckResult.PASSED, f"compared on the held-out rows of {_count_sites(findings.answered_by)}")
     return ModelCheck(CheckResult.PASSED, "compared on generated rows only")

@@ -25,13 +25,13 @@ from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.rounds.aggregator_takeover import STILL_READING
 from agent.logic.federation.rounds.early_stopping import evaluation_of_result
 from agent.logic.federation.rounds.job_protections import NO_PROTECTIONS, JobProtections
-from agent.logic.federation.rounds.publication_check import find_published_form
+from agent.logic.federation.rounds.publication_check import find_published_form, find_published_result
 from agent.logic.federation.standby import RECOVERY_KEY
 from agent.logic.federation.state import effect_queue, tombstone
 from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.effect_queue import LivingSites
 from agent.logic.federation.state.events import JobEffect, JobEvent, Metrics
-from agent.logic.federation.state.job_register_transitions import length_of
+from agent.logic.federation.state.job_register_transitions import ServedVersion, length_of
 from agent.logic.federation.state.region import RegionContext, RegionPlace, region_of, regional
 from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS, SUM_KEY
 from agent.logic.federation.state.tombstone import Tombstone
@@ -49,7 +49,7 @@ from agent.logic.training.job_spec_fields import terms_digest, with_terms
 from agent.logic.training.minimum_privacy import PLAIN_UPDATES_REFUSED, MinimumPrivacy, floor_refusal
 from agent.logic.training.recipe_permission import recipe_refusal
 from agent.wire.capability_levels import Capability, supports
-from agent.wire.catalog_documents import NO_EXTENSION, Job, JobLength, Key, ModelVersion
+from agent.wire.catalog_documents import NO_EXTENSION, Deployment, Job, JobLength, Key, ModelVersion
 from agent.wire.documents.kinds import capability_for_job
 from agent.wire.documents.shared_dataset import SharedDataset, find_by_index
 from agent.wire.membership_records import SiteRecord
@@ -290,6 +290,29 @@ class SiteJobContext:
         is_pushed = any(version.name == job.publish for version in self._catalog.of_kind(ModelVersion))
         others = (other for other in self._catalog.of_kind(Job) if other.id != job.id)
         return is_pushed or any(other.publish == job.publish for other in others)
+
+    def find_served(self, job: Job) -> ServedVersion:
+        """See ``JobContext``."""
+        entry = self._catalog.get(Key("deployment", job.publish))
+        deployment = entry.body if entry is not None and isinstance(entry.body, Deployment) else None
+        is_compared = bool(deployment and deployment.is_active and deployment.rollout and deployment.rollout.better_on)
+        found = ServedVersion(is_compared_by_rollout=is_compared)
+        signed = [version for version in self._catalog.of_kind(ModelVersion) if version.name == job.publish]
+        retired = {version.manifest for version in signed if version.is_retired}
+        newest_ms = max((self._published_ms(version) for version in signed if not version.is_retired), default=1)
+        for machine in self.machines.values():
+            other, value = machine.job, machine.value
+            if other.publish != job.publish or value is None:
+                continue
+            published_ms, _ = find_published_form(other, value)
+            if published_ms >= newest_ms and value.exported not in retired:
+                newest_ms = published_ms
+                found = replace(found, job=other, result=find_published_result(other, value))
+        return found
+
+    def _published_ms(self, version: ModelVersion) -> int:
+        entry = self._catalog.get(Key("model", f"{version.name}:{version.version}"))
+        return version.published_ms or (entry.document.stamp.wall_ms if entry is not None else 0)
 
     def serves_named_rows(self, job: Job) -> bool:
         """See ``JobContext``."""

@@ -78,7 +78,8 @@ def wait_until_served(sites, version, model="ill"):
 
 @pytest.fixture(scope="module")
 def job(sites):
-    return submit(sites, 'dataset = "a"\npublish = "ill"\n[privacy]\nsecure_sum = true\n')
+    """Its worst model is for the rollout to stop."""
+    return submit(sites, 'dataset = "a"\npublish = "ill"\npublish_if_worse = true\n[privacy]\nsecure_sum = true\n')
 
 
 def test_appended_rows_start_a_cycle_whose_version_passes_the_rollout(sites, job):

@@ -61,6 +61,8 @@ from agent.logic.federation.rounds.job_failure_conditions import StalledRound, e
 from agent.logic.federation.rounds.new_rows import RowPoll
 from agent.logic.federation.rounds.publication_check import (
     Measurement,
+    check_learning,
+    check_served,
     check_start,
     explain_hold,
     explain_untrained,
@@ -69,6 +71,7 @@ from agent.logic.federation.rounds.publication_check import (
     ignores_input,
     is_only_noise,
     measure_base,
+    refuses_more_rows,
 )
 from agent.logic.federation.rounds.region_job_bridge import Plan
 from agent.logic.federation.rounds.sample_leasing import CountedSamples, SampleLeasing
@@ -113,12 +116,14 @@ from agent.logic.federation.state.job_register_transitions import (
     Metrics,
     ModelCheck,
     ParentRound,
+    ServedVersion,
     adopt_above,
     begin_cycle,
     better,
     blob_digest,
     commit_round,
     end_cycle,
+    evaluation,
     fail,
     fail_cycle,
     finish,
@@ -430,19 +435,19 @@ class Aggregator:
 
     def _finish(self, now: float) -> None:
         """End the job once its result is evaluated and, if it is to be published, exported and checked."""
-        evaluation, check = self._evaluation, self._export_check
-        if self.phase == "exporting" and evaluation.is_done and self._result is None:
+        final, check = self._evaluation, self._export_check
+        if self.phase == "exporting" and final.is_done and self._result is None:
             assert self._value.parameters is not None, "a round was committed"
             self._export(result_of(self._job, self._find_best(), self._value.parameters), now)
         digest, _ = self._exported or (None, 0)
         is_exported = not self._job.publish or digest or self._not_exported_because
-        self._waiting_for = evaluation.waiting_for or check.waiting_for
-        if self.phase != "exporting" or not evaluation.is_done or not is_exported:
+        self._waiting_for = final.waiting_for or check.waiting_for
+        if self.phase != "exporting" or not final.is_done or not is_exported:
             return
         if digest is not None and not check.is_done:
             if not check.has_begun:
                 notice = replace(self._notice(self._value), evaluate=self._result, model=digest)
-                check.begin(tuple(evaluation.replies), notice, now)
+                check.begin(tuple(final.replies), notice, now)
                 self._waiting_for = check.waiting_for
             return
         if self._result is not None and (fallback := fallback_of(check.replies.values(), self._fallback)):
@@ -476,34 +481,60 @@ class Aggregator:
         earlier = self._context.metrics_of_start(job) if job.is_start_altered else ()
         return check_start(job, measure_base(self._history.opening), result, earlier, self._metrics_noise)
 
+    def _judge(
+        self, metrics: Metrics, findings: Findings, start_check: ModelCheck | None
+    ) -> tuple[str, ModelCheck | None]:
+        """Return why the exported model is held back, and its comparison with the version of another job or a push.
+
+        The first model under a name replaces nothing better, so it is held back only if it was not trained at all.
+        """
+        job, value, noise = self._job, self._value, self._metrics_noise
+        assert value.parameters is not None, "a round was committed"
+        rounds = [
+            known.round_metrics
+            for known in self._history.rounds.values()
+            if known.round > value.cycle.after and known.round_metrics
+        ]
+        result = (self._find_best() if job.patience else None) or evaluation(value.round, value.parameters, metrics)
+        replaces_other = not value.cycle.versions and self._context.would_replace(job)
+        replaces = replaces_other or bool(value.cycle.versions)
+        served = self._context.find_served(job) if replaces_other else None
+        served_check = None if served is None else self._check_served(served, result.all_metrics)
+        held_because = explain_hold(
+            job,
+            start_check if replaces else None,
+            served=served_check,
+            learning=check_learning(job, result, noise) if replaces else None,
+            is_noise=is_only_noise(job, Measurement(metrics, self._evaluation.by_site), rounds, noise),
+            loses_names=findings.answers == TENSORS and self._context.serves_named_rows(job),
+            loses_rows=served is not None and refuses_more_rows(findings.rows, served),
+            untrained=explain_untrained(job, value.totals, result.all_metrics),
+            is_constant=replaces and ignores_input(job, self._reaction, metrics, noise),
+        )
+        return held_because, served_check
+
+    def _check_served(self, served: ServedVersion, metrics: Metrics) -> ModelCheck | None:
+        """None if the check ``start`` has measured that version, and on today's rows."""
+        job, earlier = self._job, served.job
+        if earlier is not None and earlier.id == job.start_job:
+            return None
+        noise = max(self._metrics_noise, self._protections.metrics_noise(earlier or job))
+        return check_served(job, served, metrics, noise)
+
     def _commit_result(self, start_check: ModelCheck | None, now: float) -> None:
         """End the job or its cycle, with the exported model unless a check speaks against it."""
-        evaluation = self._evaluation
         digest, size = self._exported or (None, 0)
-        metrics, findings = evaluation.combined()
-        reason = self._not_exported_because
+        metrics, findings = self._evaluation.combined()
+        reason, served_check = self._not_exported_because, None
         if digest is not None:
             findings = replace(findings, answers=self._of_export.answers, rows=self._of_export.rows)
             findings, why = judged(self._export_check.replies.values(), findings)
-            of_cycle = (known for known in self._history.rounds.values() if known.round > self._value.cycle.after)
-            rounds = [known.round_metrics for known in of_cycle if known.round_metrics]
-            is_noise = is_only_noise(self._job, Measurement(metrics, evaluation.by_site), rounds, self._metrics_noise)
-            replaces = bool(self._value.cycle.versions) or self._context.would_replace(self._job)
-            loses_names = findings.answers == TENSORS and self._context.serves_named_rows(self._job)
-            best = self._find_best() if self._job.patience else None
-            held_because = explain_hold(
-                self._job,
-                start_check if replaces else None,
-                is_noise=is_noise,
-                loses_names=loses_names,
-                untrained=explain_untrained(self._job, self._value.totals, best.all_metrics if best else metrics),
-                is_constant=replaces and ignores_input(self._job, self._reaction, metrics, self._metrics_noise),
-            )
+            held_because, served_check = self._judge(metrics, findings, start_check)
             reason = UNPUBLISHED + why if why else held_because
             if reason:
                 digest = None
                 size = 0
-        by_site = self._evaluations_stored(evaluation.by_site)
+        by_site = self._evaluations_stored(self._evaluation.by_site)
         change = finish(
             digest,
             size,
@@ -516,6 +547,7 @@ class Aggregator:
             findings,
             coverage_by=self._job.coverage_by,
             start_check=start_check,
+            served_check=served_check,
         )
         if self._job.repeat:
             unix_ms = max(0, int(1000 * self._context.unix_s(now)))

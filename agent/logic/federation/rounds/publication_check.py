@@ -1,9 +1,9 @@
 """Decides from a job's metrics whether its model is held back instead of published.
 
-A model is held back only on clear evidence: it is worse than the one that it started from, it refuses the requests
-that the served one takes, it ignores its input, a job with ``epsilon`` has used next to no rows, or the recipe
-``causal-lm`` has no token or no loss to show. Only figures that have left the sites already are read, so this costs no
-privacy.
+A model is held back only on clear evidence: it is worse than the one that it started from or the served one, it is no
+better than guessing, it refuses requests that the served one takes, it ignores its input, a job with ``epsilon`` has
+used next to no rows, or the recipe ``causal-lm`` has no token or no loss to show. Only figures that have left the sites
+already are read, so this costs no privacy.
 
 ``noise`` is always the job's ``JobProtections.metrics_noise``.
 """
@@ -16,13 +16,17 @@ from typing import Final
 from agent.foundation.check_result import CheckResult
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
-from agent.logic.bundles.answer_checks import CONSTANT, FAINT, NAMES
+from agent.logic.bundles.answer_checks import CONSTANT, FAINT, NAMES, SOME_HELD_OUT
+from agent.logic.federation.rounds.early_stopping import evaluation_of_result
 from agent.logic.federation.state.job_register_transitions import (
     HELD_BACK,
+    SKILL_LEAST,
     Contributions,
+    Evaluation,
     JobValue,
     Metrics,
     ModelCheck,
+    ServedVersion,
     are_same_rows,
 )
 from agent.logic.federation.state.metric_averaging import RoundMetrics, combine_metrics, metrics_of_round
@@ -63,6 +67,10 @@ CLIPPED_MEAN: Final = 0.4
 ONLY_TENSORS: Final = "it takes only tensors, and the served version takes rows by name (atoll job try says why)"
 ONLY_NOISE: Final = "it is probably noise, because the code has used next to none of the held-out rows"
 IGNORES_INPUT: Final = "its answers hardly depend on the input (look at weight decay and the learning rate)"
+ONLY_GUESSES: Final = "it is no better than guessing"
+REFUSES_ROWS: Final = "as requests, some held-out rows get no prediction"
+OF_CODE: Final = ("loss", "perplexity")
+"""Metrics that mean something else with another loss function or tokenizer."""
 
 
 class Measurement(Struct):
@@ -107,7 +115,7 @@ def check_start(job: Job, start: Measurement, result: Measurement, earlier: Metr
     """
     if job.repeat and job.trees:
         return ModelCheck(CheckResult.NOT_MEASURED, "each cycle grows its trees anew; use a rollout with better_on")
-    check = _compare_on_same_rows(job, start, result, noise)
+    check = _compare_on_same_rows(job, start, result, noise, "before training")
     if check.result == CheckResult.FAILED or not job.is_start_altered:
         return check
     if not earlier:
@@ -116,19 +124,31 @@ def check_start(job: Job, start: Measurement, result: Measurement, earlier: Metr
     return compare(job, earlier, result.metrics, noise, "in the job of start")
 
 
-def _compare_on_same_rows(job: Job, start: Measurement, result: Measurement, noise: float) -> ModelCheck:
+def check_served(job: Job, served: ServedVersion, result: Metrics, noise: float) -> ModelCheck:
+    """Compare the result with what the job of the served version has reported; ``noise``: the larger of both jobs'."""
+    if served.is_compared_by_rollout:
+        return ModelCheck(CheckResult.NOT_MEASURED, "the rollout compares both versions on the same rows")
+    if served.job is None or served.result is None or served.job.dataset != job.dataset:
+        why = "no job has reported its metrics on this dataset; a rollout with better_on compares any two versions"
+        return ModelCheck(CheckResult.NOT_MEASURED, why)
+    is_same_code = (served.job.code, served.job.base) == (job.code, job.base)
+    earlier = tuple((name, value) for name, value in served.result.all_metrics if is_same_code or name not in OF_CODE)
+    return _compare_on_same_rows(job, Measurement(earlier), Measurement(result), noise, "in the served version")
+
+
+def _compare_on_same_rows(job: Job, start: Measurement, result: Measurement, noise: float, when: str) -> ModelCheck:
     if job.shared_name:  # all sites have the same
-        return compare(job, start.metrics, result.metrics, noise)
+        return compare(job, start.metrics, result.metrics, noise, when)
     common = sorted(start.by_site.keys() & result.by_site.keys())
     if common and start.by_site.keys() != result.by_site.keys():
-        return compare(job, _average(start, common), _average(result, common), noise)
+        return compare(job, _average(start, common), _average(result, common), noise, when)
     sizes = [dict(measured.metrics).get(job.coverage_by, 0.0) for measured in (start, result)]
     if common or (job.coverage_by and are_same_rows(*sizes)):
-        return compare(job, start.metrics, result.metrics, noise)
-    # Other sites may have harder rows, so only a far worse result is clear.
-    check = compare(job, start.metrics, result.metrics, noise, widening=3.0)
+        return compare(job, start.metrics, result.metrics, noise, when)
+    # Other rows may be harder, so only a far worse result is clear.
+    check = compare(job, start.metrics, result.metrics, noise, when, widening=3.0)
     if check.result == CheckResult.PASSED:
-        return ModelCheck(CheckResult.NOT_MEASURED, f"{check.reason}, but at other sites")
+        return ModelCheck(CheckResult.NOT_MEASURED, f"{check.reason}, but on other rows")
     return check
 
 
@@ -144,7 +164,7 @@ def compare(
     before = dict(start)
     after = dict(result)
     if not (before.get("holdout") and after.get("holdout")):
-        return ModelCheck(CheckResult.NOT_MEASURED, "the sites have not reported metrics of both start and result")
+        return ModelCheck(CheckResult.NOT_MEASURED, "the sites have not reported metrics of both models")
     changes = [
         _measure_change(job, metric, before, after, noise) for metric in _choose_metrics(job, {*before} & {*after})
     ]
@@ -268,6 +288,39 @@ def ranks_well(job: Job, metrics: Mapping[str, float], noise: float) -> bool:
     return metrics["auc"] - AUC_OF_GUESSES > DEVIATIONS * sqrt(share_variance(job, "auc", metrics, noise))
 
 
+def check_learning(job: Job, result: Evaluation, noise: float | None) -> ModelCheck:
+    """Compare a classifier with guessing; ``noise``: None if it is not known."""
+    metrics = dict(result.all_metrics)
+    if job.privacy.epsilon:
+        return _check_noisy_learning(job, metrics, noise)
+    if "accuracy" not in metrics or metrics.get("chance", 1.0) >= 1:
+        return ModelCheck(CheckResult.NOT_MEASURED, "only a classifier's built-in metrics tell what guessing reaches")
+    figures = f"accuracy is {metrics['accuracy']:.4g}, and guessing reaches {metrics['chance']:.4g}"
+    if not result.is_at_chance:
+        return ModelCheck(CheckResult.PASSED, figures)
+    if ranks_well(job, metrics, 0.0):  # with a rare class, accuracy hardly moves
+        return ModelCheck(CheckResult.PASSED, f"auc is {metrics['auc']:.4g}, although {figures}")
+    if metrics["accuracy"] - metrics["chance"] > SKILL_LEAST * (1 - metrics["chance"]):
+        return ModelCheck(CheckResult.NOT_MEASURED, f"{figures}, on too few held-out rows to tell")
+    return ModelCheck(CheckResult.FAILED, figures)
+
+
+def _check_noisy_learning(job: Job, metrics: dict[str, float], noise: float | None) -> ModelCheck:
+    if "auc" not in metrics:
+        return ModelCheck(CheckResult.NOT_MEASURED, "these noisy counts do not tell what guessing reaches")
+    figure = f"auc is {metrics['auc']:.4g}"
+    if noise is not None and ranks_well(job, metrics, noise):
+        return ModelCheck(CheckResult.PASSED, f"{figure}, and guessing reaches {AUC_OF_GUESSES}")
+    if noise is not None and ranks_well(job, metrics | {"auc": 1 - metrics["auc"]}, noise):  # clearly the wrong way
+        return ModelCheck(CheckResult.FAILED, f"{figure}, and guessing reaches {AUC_OF_GUESSES}")
+    return ModelCheck(CheckResult.NOT_MEASURED, f"{figure}, which noise alone may explain; test the model before use")
+
+
+def refuses_more_rows(rows: str, served: ServedVersion) -> bool:
+    """Whether the model refuses held-out rows (``Findings.rows``), and the served version is not known to do so too."""
+    return rows == SOME_HELD_OUT and (served.result is None or served.result.findings.rows != SOME_HELD_OUT)
+
+
 def ignores_input(job: Job, reaction: str, result: Metrics, noise: float) -> bool:
     """Whether the export has found a constant model, and the metrics of real rows do not contradict that.
 
@@ -305,37 +358,51 @@ def find_published_form(job: Job, value: JobValue) -> tuple[int, str]:
     return published_ms, NAMES if job.trees else form
 
 
+def find_published_result(job: Job, value: JobValue) -> Evaluation | None:
+    """Return the evaluation of a job's newest version; a standing job has only that of its last cycle."""
+    if value.final is None or (value.cycle.versions and value.cycle.versions[-1].round != value.final.round):
+        return None
+    result = evaluation_of_result(job, value)
+    return result and replace(result, findings=value.final.findings)
+
+
 def explain_hold(
     job: Job,
-    check: ModelCheck | None,
+    start: ModelCheck | None,
     *,
     is_noise: bool,
+    served: ModelCheck | None = None,
+    learning: ModelCheck | None = None,
     loses_names: bool = False,
+    loses_rows: bool = False,
     is_constant: bool = False,
     untrained: str = "",
 ) -> str:
     """Return why the model is held back, and how to use it anyway; empty if it is published.
 
-    ``untrained``: see ``explain_untrained``.
+    ``start``, ``served``, ``learning``: the checks of these names. ``untrained``: see ``explain_untrained``.
     """
-    if job.publish_if_worse:
-        return ""
-    if untrained:
-        why = untrained
-    elif is_noise:
-        why = ONLY_NOISE
-    elif loses_names:
-        why = ONLY_TENSORS
-    elif check is not None and check.result == CheckResult.FAILED:
-        why = f"it is clearly worse than its start: {check.reason}"
-    elif is_constant:
-        why = IGNORES_INPUT
-    else:
+    causes = (
+        untrained,
+        ONLY_NOISE if is_noise else "",
+        ONLY_TENSORS if loses_names else "",
+        _describe_failure("it is clearly worse than its start", start),
+        _describe_failure("it is clearly worse than the served version", served),
+        IGNORES_INPUT if is_constant else "",
+        _describe_failure(ONLY_GUESSES, learning),
+        REFUSES_ROWS if loses_rows else "",
+    )
+    why = next(filter(None, causes), "")
+    if job.publish_if_worse or not why:
         return ""
     return (
         f"{HELD_BACK}{why}; to serve it anyway, run atoll job result {job.id} and atoll model push,"
         " or submit the job with publish_if_worse = true"
     )
+
+
+def _describe_failure(meaning: str, check: ModelCheck | None) -> str:
+    return f"{meaning}: {check.reason}" if check is not None and check.result == CheckResult.FAILED else ""
 
 
 def find_restart(job: Job, value: JobValue, noise: float) -> Digest | None:
@@ -347,7 +414,9 @@ def find_restart(job: Job, value: JobValue, noise: float) -> Digest | None:
         return None
     check = value.final.start_check if value.final else None
     is_worse = check is not None and check.result == CheckResult.FAILED
-    if value.is_held_back or (is_worse and value.is_unpublished):
+    # A slow learner would never get beyond guessing if each cycle began anew.
+    is_still_learning = ONLY_GUESSES in value.reason and check is not None and check.result == CheckResult.PASSED
+    if (value.is_held_back and not is_still_learning) or (is_worse and value.is_unpublished):
         return value.cycle.fallback
     if job.publish and job.patience and value.best and value.final:
         check = compare(job, value.best.all_metrics, value.final.all_metrics, noise)

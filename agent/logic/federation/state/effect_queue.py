@@ -12,6 +12,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.foundation.signer_interface import Signer
 from agent.logic.election.committee_selection import CommitteeCandidate
 from agent.logic.federation.state.events import Ask, JobEffect, Metrics
+from agent.logic.federation.state.job_register_transitions import ServedVersion
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import Call, Reply
 
@@ -122,6 +123,10 @@ class JobContext(Signer, Protocol):
 
     def would_replace(self, job: Job) -> bool:
         """Whether a push or another job may have made a version of the model that ``job`` publishes."""
+        ...
+
+    def find_served(self, job: Job) -> ServedVersion:
+        """What is known of the newest version of the model that ``job`` publishes."""
         ...
 
     def serves_named_rows(self, job: Job) -> bool:

@@ -137,6 +137,8 @@ class Evaluation(Struct):
     """Of the best round: held-out rows and score of a later one that was evaluated on fewer rows (``better``)."""
     start_check: ModelCheck | None = omitted(None)
     """How the job's model compares with the one that it started from; set for the last parameters only."""
+    served_check: ModelCheck | None = omitted(None)
+    """The same for the version that it would replace, unless that is this job's. An older site that writes drops it."""
 
     @property
     def all_metrics(self) -> Metrics:
@@ -157,6 +159,16 @@ class Evaluation(Struct):
             return False
         by_accident = 3 * sqrt(chance * (1 - chance) / max(1.0, known.get("holdout", 0.0)))
         return accuracy - chance <= max(SKILL_LEAST * (1 - chance), by_accident) and chance < 1
+
+
+class ServedVersion(Struct):
+    """What a site knows of the newest version under the name that a job publishes."""
+
+    job: Job | None = None
+    """The one that has made it; None: it was pushed, or there is none."""
+    result: Evaluation | None = None
+    is_compared_by_rollout: bool = False
+    """The model's deployment has ``better_on``."""
 
 
 def evaluation(round_: int, parameters: Digest, metrics: Metrics) -> Evaluation:
@@ -672,6 +684,7 @@ def finish(
     *,
     coverage_by: str = "holdout",
     start_check: ModelCheck | None = None,
+    served_check: ModelCheck | None = None,
 ) -> Change:
     """End the job after its last round.
 
@@ -687,6 +700,7 @@ def finish(
         findings: kept with ``metrics``.
         coverage_by: ``Job.coverage_by``.
         start_check: kept with ``metrics``.
+        served_check: kept with ``metrics``.
     """
 
     def apply(now: JobValue) -> JobValue | str:
@@ -694,7 +708,9 @@ def finish(
             return f"the job is {now.state}"
         final = evaluation(now.round, now.parameters, metrics) if metrics else None
         if final is not None:
-            final = replace(final, by_site=by_site, findings=findings, start_check=start_check)
+            final = replace(
+                final, by_site=by_site, findings=findings, start_check=start_check, served_check=served_check
+            )
         return _with(
             now,
             operation,

@@ -23,7 +23,7 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.election.committee_selection import CommitteeCandidate
 from agent.logic.federation.state.effect_queue import JobContext, LivingSites
 from agent.logic.federation.state.events import Metrics
-from agent.logic.federation.state.job_register_transitions import Contribution, Contributions
+from agent.logic.federation.state.job_register_transitions import Contribution, Contributions, ServedVersion
 from agent.wire.catalog_documents import Job, Region
 from agent.wire.mesh_calls import Offer
 
@@ -179,6 +179,10 @@ class RegionContext:
     def would_replace(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
         """As for the whole job."""
         return self._around.would_replace(self._whole)
+
+    def find_served(self, job: Job) -> ServedVersion:  # noqa: ARG002 - the protocol's shape
+        """As for the whole job."""
+        return self._around.find_served(self._whole)
 
     def serves_named_rows(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
         """As for the whole job."""

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,7 +10,7 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.state import events as job
-from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.logic.federation.state.job_register_transitions import JobValue, evaluation, unbegun
 from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS
 from agent.logic.federation.state.tombstone import Tombstone, key_of
 from agent.logic.identity.trust_log_entries import SetGroup
@@ -33,7 +34,7 @@ from agent.wire.catalog_documents import Job, Privacy, PrivacyUnit, Region
 from agent.wire.membership_records import InboundBlock
 from agent.wire.mesh_calls import JobTombstone, Push, Read
 from agent.wire.messagepack_codec import unpack
-from tests.unit.logic.site.sites_of_one_cluster import NOW, Node, World, a_job
+from tests.unit.logic.site.sites_of_one_cluster import NOW, Node, World, a_job, model
 
 ELSEWHERE = (Region("elsewhere", (SiteId(bytes(32)),)),)
 
@@ -388,3 +389,25 @@ def test_a_site_of_the_last_release_stays_out_of_a_job_with_large_parameters(mon
     assert ("too old for parameters of over 8 GiB" in reasons[old.site.me]) == is_large
     assert "too old" not in reasons[new.site.me]
     assert hub.site.job_context.may_hold(machine.job, old.site.me) != is_large, "nor is it asked to aggregate"
+
+
+def test_the_served_version_is_the_newest_of_its_name_that_is_not_retired() -> None:
+    world = World()
+    one = world.add()
+    context, new = one.site.job_context, replace(a_job("new"), publish="m")
+
+    def finished(number: int, name: str) -> SimpleNamespace:
+        made = replace(a_job(f"j-{number}"), publish=name, submitted_ms=number)
+        final, file = evaluation(1, b"p", (("accuracy", number / 10),)), Digest(bytes([number]) * 32)
+        return SimpleNamespace(job=made, value=replace(unbegun(made, one.site.me), exported=file, final=final))
+
+    def find_served_after(*versions: object) -> object:
+        context.machines = {}
+        assert not any(world.submit(one, *versions))
+        context.machines = dict(enumerate([finished(2, "m"), finished(1, "m"), finished(3, "other")]))
+        result = context.find_served(new).result
+        return result and result.accuracy
+
+    assert find_served_after(model(name="unrelated")) == 0.2
+    assert find_served_after(replace(model("j-2"), manifest=Digest(bytes([2]) * 32), is_retired=True)) == 0.1
+    assert find_served_after(model("pushed")) is None

@@ -8,8 +8,11 @@ import pytest
 from agent.features.privacy.logic.budget.noisy_counts import noisy_evaluation
 from agent.features.privacy.logic.budget.plan import metrics_noise
 from agent.features.privacy.logic.protections import PrivacyProtections
+from agent.logic.bundles.answer_checks import HELD_OUT, SOME_HELD_OUT
 from agent.logic.federation.rounds.publication_check import (
     Measurement,
+    check_learning,
+    check_served,
     check_start,
     compare,
     explain_hold,
@@ -17,8 +20,16 @@ from agent.logic.federation.rounds.publication_check import (
     find_restart,
     ignores_input,
     is_only_noise,
+    refuses_more_rows,
 )
-from agent.logic.federation.state.job_register_transitions import ModelCheck, evaluation, unbegun
+from agent.logic.federation.state.job_register_transitions import (
+    NO_CYCLE,
+    Findings,
+    ModelCheck,
+    ServedVersion,
+    evaluation,
+    unbegun,
+)
 from agent.logic.federation.state.metric_averaging import combine_metrics
 from agent.logic.training.built_in_metrics import metrics_from, with_histogram
 from agent.logic.training.job_spec_fields import terms_digest
@@ -130,6 +141,66 @@ def test_a_cycle_starts_from_the_published_round_if_the_last_one_is_clearly_wors
     best = evaluation(1, b"best", of(accuracy=0.9))
     value = replace(unbegun(JOB, b"me"), best=best, final=evaluation(3, b"last", of(accuracy=accuracy)))
     assert find_restart(replace(JOB, patience=1), value, 0.0) == wanted
+
+
+@pytest.mark.parametrize(
+    ("job", "result", "is_held"),
+    [
+        (JOB, of(accuracy=0.12, chance=0.5), True),
+        (JOB, of(accuracy=0.9, chance=0.5), False),
+        (JOB, of(9, accuracy=0.9, chance=0.5), False),
+        (PRIVATE, of(3000, accuracy=0.12, f1=0.1, auc=0.05), True),
+        (PRIVATE, of(30, accuracy=0.4, f1=0.4, auc=0.4), False),
+        (replace(JOB, publish_if_worse=True), of(accuracy=0.12, chance=0.5), False),
+    ],
+)
+def test_a_model_that_fails_the_check_of_learning_is_held_back(job, result, is_held):
+    learning = check_learning(job, evaluation(1, b"p", result), PrivacyProtections().metrics_noise(job))
+    assert ("no better than guessing" in explain_hold(job, None, is_noise=False, learning=learning)) == is_held
+
+
+def served(metrics, **keys):
+    return ServedVersion(replace(JOB, id="risk-00000000", **keys), evaluation(5, b"p", metrics))
+
+
+@pytest.mark.parametrize(
+    ("version", "result", "wanted"),
+    [
+        (served(of(accuracy=0.9), code=b"other"), of(accuracy=0.8), "failed"),
+        (served(of(accuracy=0.9)), of(accuracy=0.89), "passed"),
+        (served(of(accuracy=0.9)), of(900, accuracy=0.83), "not_measured"),
+        (served(of(accuracy=0.9)), of(900, accuracy=0.6), "failed"),
+        (served(of(loss=1.0)), of(loss=2.0), "failed"),
+        (served(of(loss=1.0), code=b"other"), of(loss=2.0), "not_measured"),
+        (served(of(accuracy=0.9), dataset="other"), of(accuracy=0.6), "not_measured"),
+        (replace(served(of(accuracy=0.9)), is_compared_by_rollout=True), of(accuracy=0.6), "not_measured"),
+        (ServedVersion(), of(accuracy=0.6), "not_measured"),
+    ],
+)
+def test_a_model_is_compared_with_the_served_version_where_their_metrics_mean_the_same(version, result, wanted):
+    check = check_served(JOB, version, result, 0.0)
+    assert check.result == wanted
+    assert ("worse than the served" in explain_hold(JOB, None, is_noise=False, served=check)) == (wanted == "failed")
+
+
+def test_a_model_that_refuses_rows_replaces_only_one_that_does_so_too():
+    refusing = replace(evaluation(5, b"p", of()), findings=Findings(rows=SOME_HELD_OUT))
+    assert refuses_more_rows(SOME_HELD_OUT, ServedVersion())
+    assert refuses_more_rows(SOME_HELD_OUT, served(of()))
+    assert not refuses_more_rows(SOME_HELD_OUT, ServedVersion(JOB, refusing))
+    assert not refuses_more_rows(HELD_OUT, served(of()))
+    assert "no prediction" in explain_hold(JOB, None, is_noise=False, loses_rows=True)
+
+
+@pytest.mark.parametrize(("start", "wanted"), [("passed", None), ("not_measured", b"served")])
+def test_a_cycle_goes_on_from_a_model_that_still_guesses_if_it_is_no_worse_than_its_start(start, wanted):
+    value = replace(
+        unbegun(JOB, b"me"),
+        reason=explain_hold(JOB, None, is_noise=False, learning=ModelCheck("failed", "")),
+        final=replace(evaluation(3, b"last", of(accuracy=0.5)), start_check=ModelCheck(start, "")),
+        cycle=replace(NO_CYCLE, fallback=b"served"),
+    )
+    assert find_restart(JOB, value, 0.0) == wanted
 
 
 def count_holds(held_out, working):

@@ -216,9 +216,8 @@ def test_two_rounds_with_as_many_metrics_as_may_be_fit_into_a_register() -> None
     )
     for figures in (metrics, tuple((name.replace("1", "\N{KANGXI RADICAL ONE}"), 0.1) for name, _ in metrics)):
         judged = evaluation(9, four, (*figures, ("sites", 4.0)))
-        held = replace(
-            full, best=judged, final=replace(judged, by_site=four, start_check=ModelCheck("r" * 16, "w" * 160))
-        )
+        check = ModelCheck("r" * 16, "w" * 160)
+        held = replace(full, best=judged, final=replace(judged, by_site=four, start_check=check, served_check=check))
         assert len(encode_value(held)) <= REGISTER_VALUE_BYTES_MAX
         assert decode(encode_value(held)) == held
     assert dict(evaluation(9, four, metrics).all_metrics) == {**dict.fromkeys(names, 0.5), "holdout": 0.5}
