@@ -1,4 +1,4 @@
-"""A function ``predict`` that released code has for its own use stays that."""
+"""A function ``predict`` is neither ignored nor served on a guess."""
 
 import pytest
 
@@ -17,25 +17,25 @@ def detected(source, wanted=None):
 @pytest.mark.parametrize(
     ("source", "doubt"),
     [
-        ("def predict(net, x):\n    return net(x)", "its arguments are not"),
+        ("def predict(net, x):\n    return net(x)", "its parameters are not"),
         (f"{ANSWER}def evaluate(model, data):\n    return predict(model, data)", "the code calls it"),
-        ("def predict(model, inputs):\n    return model(inputs).argmax(1)", "uses inputs as a tensor"),
-        ("def predict(model, inputs):\n    return [model(one) for one in inputs.split(8)]", "uses inputs as a tensor"),
+        ("if True:\n    def predict(model, inputs): ...", "within another statement"),
+        ("predict: object = print", "imports or assigns it"),
         ("from tools import predict", "imports or assigns it"),
     ],
 )
-def test_a_doubtful_function_counts_only_if_the_job_file_says_so(source, doubt, capsys) -> None:
-    assert not detected(source)
-    assert doubt in capsys.readouterr().err
+def test_a_doubtful_function_is_refused_until_the_job_file_decides(source, doubt) -> None:
+    with pytest.raises(UsageError, match="unclear whether predict") as refusal:
+        detected(source)
+    assert doubt in refusal.value.why
     assert detected(source, wanted=True)
     assert not detected(source, wanted=False)
-    assert not capsys.readouterr().err
 
 
-def test_the_function_of_the_manual_counts(capsys) -> None:
+def test_the_function_of_the_manual_counts() -> None:
     assert detected(ANSWER)
     assert not detected("def load(table):\n    return scaler.predict(table)")
-    assert not capsys.readouterr().err
+    assert not detected("class Model:\n    def predict(self, x): ...")
 
 
 def test_the_job_file_cannot_ask_for_a_function_that_is_missing() -> None:
