@@ -651,11 +651,6 @@ class Job(Body):
         return bool(self.code) and self.is_split and not measures_update
 
     @property
-    def marks_buffers(self) -> bool:
-        """Whether its first parameters say which tensors are buffers. Older trainers refuse those."""
-        return bool(self.code) and self.is_split
-
-    @property
     def has_small_results(self) -> bool:
         """Whether only a round's quantized mean change travels, from which each site computes the parameters."""
         return self.result_bits != UPDATE_BITS[0]

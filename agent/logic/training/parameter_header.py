@@ -21,7 +21,8 @@ TIED: Final = " tied to "
 """A further name of a tied weight is an empty tensor, ``NAME tied to FIRST``, in a job with ``ties_once``. Rules and
 protections of every release pass it on like any tensor."""
 BUFFER: Final = " is a buffer"
-"""In a job that ``marks_buffers``, the empty tensor ``NAME is a buffer`` makes the tensor ``NAME`` a statistic."""
+"""The empty tensor ``NAME is a buffer`` makes the tensor ``NAME`` a statistic. A job's first parameters decide, so a
+job that has begun without such marks goes on without them."""
 NORM_STATISTICS: Final = ("running_mean", "running_var", "num_batches_tracked")
 """Last parts of the names that PyTorch gives to the buffers of its normalization layers."""
 ALIGNMENT: Final = 8

@@ -16,11 +16,9 @@ from agent.logic.training.code_report_filter import NEEDS_RUN, NO_BATCH, NO_LOOP
 from agent.logic.training.trainer_messages import AttemptFailed, Rank, TrainRequest
 from agent.wire.catalog_documents import Job
 from agent.wire.training_work import Span, Work
-from agent.workers.aggregation.parameter_files import Parameters
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training import checkpoints
 from agent.workers.training.batch_sources import Division, Iteration
-from agent.workers.training.changing_buffers import warn_of_changed_buffers
 from agent.workers.training.data_parallel import Processes
 from agent.workers.training.data_positions import DataPositions
 from agent.workers.training.default_loop import train_in_steps, train_locally
@@ -106,7 +104,6 @@ class LocalRounds:
         self._last_round = 0
         self._notes: set[str] = set()
         """Those that the job's log has."""
-        self._has_warned_of_buffers = False
 
     @property
     def keeps_model(self) -> bool:
@@ -153,12 +150,6 @@ class LocalRounds:
             attempt.model.zero_grad()
             raise
         return outcome
-
-    def check_buffers(self, model: nn.Module, start: Parameters) -> None:
-        """Warn once if training from ``start`` has changed buffers that the job treats like parameters."""
-        if not self._has_warned_of_buffers and (warning := warn_of_changed_buffers(self._job, model, start)):
-            self._has_warned_of_buffers = True
-            self._note_once(warning)
 
     def _finish_early(self, attempt: Attempt) -> None:
         """Wait for the last round's result, if the training was over before it came."""

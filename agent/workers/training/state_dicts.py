@@ -64,11 +64,20 @@ def shared_state(model: nn.Module, share: Sequence[str], *, ties_once: bool = Fa
 def first_state(model: nn.Module, share: Sequence[str], job: Job) -> dict[str, Tensor]:
     """Return ``shared_state`` in the layout that the job's first parameters set for all its rounds."""
     state = shared_state(model, share, ties_once=job.ties_once)
-    for name, buffer in buffers_of(model).items() if job.marks_buffers else ():
+    for name, buffer in buffers_of(model).items() if _marks_buffers(job) else ():
         needs_no_mark = is_norm_statistic(name) and buffer.dim() <= 1  # a deep model has hundreds
         if name in state and not needs_no_mark:
             state[name + BUFFER] = torch.empty(0)
     return state
+
+
+def _marks_buffers(job: Job) -> bool:
+    """Whether the job may make anything but the plain mean of a tensor, so that it must know the buffers.
+
+    Trainers of release 0.5 refuse the marks, and can thus still run the other jobs.
+    """
+    changes_mean = job.outer != "none" or job.is_quantized or job.staleness_max
+    return bool(job.code and (changes_mean or job.is_split))
 
 
 def write_state(

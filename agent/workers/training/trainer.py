@@ -711,7 +711,6 @@ class Trainer:
         if job.privacy.is_dp_sgd and self._loaded_code().function("train"):
             self._private.check_model(model, self._share, job.privacy)  # it may have unfrozen a layer that stays here
         work = self._write_update(train, update, model, outcome, train_s, stopwatch)
-        rounds.check_buffers(model, parameters)
         return TrainReply(found.metrics, train_s, found.counts, outcome.spans, work)
 
     def _train_early(self, train: TrainRequest, call: int) -> TrainReply | Paused:
@@ -747,7 +746,6 @@ class Trainer:
         assert base is not None, "an early attempt ends only after its merge"
         update = RoundUpdate(job, train, base, self._share, self._folder, [])
         work = self._write_update(train, update, model, outcome, train_s, stopwatch)
-        rounds.check_buffers(model, base)
         return TrainReply(found.metrics, train_s, found.counts, outcome.spans, work)
 
     def _write_update(

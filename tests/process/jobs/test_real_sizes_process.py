@@ -173,7 +173,8 @@ def test_tied_weights_travel_once_bfloat16_keeps_small_steps_and_buffers_get_the
 
 def run_released_job(hub, tmp_path):
     """Check a job without new keys against what release 0.5 computes: each site sends its rounded values."""
-    job = run(hub, WITHOUT_RUN, rounds=3, sites_min=2, outer="momentum", outer_rate=0.125)
+    code = WITHOUT_RUN.replace("0.003]]))", "0.003]]), persistent=False)")  # that release knows no marked buffers
+    job = run(hub, code, rounds=3, sites_min=2, outer="momentum", outer_rate=0.125)
     final, drift, velocity = final_of(hub, job, tmp_path / "final"), torch.ones(2), 0.0
     for _ in range(3):
         velocity = 0.9 * velocity + (drift.bfloat16() + 2**-7).float() - drift
@@ -181,12 +182,17 @@ def run_released_job(hub, tmp_path):
     torch.testing.assert_close(final["drift"], drift, rtol=0, atol=1e-6)
     travelled = last_parameters(hub, job)
     assert travelled.read_bytes() == (tmp_path / "final").read_bytes(), "tied weights travel under each name"
-    assert final["spread"][0, 0] > 0.1, "a buffer takes the outer step"
     return job
 
 
 def test_a_job_without_new_keys_stays_as_it_was_also_if_all_sites_are_new(sites, tmp_path) -> None:
     run_released_job(sites[0], tmp_path)
+
+
+def test_a_buffer_gets_the_mean_also_without_run(sites, tmp_path) -> None:
+    job = run(sites[0], WITHOUT_RUN, rounds=2, outer="nesterov", update_bits=4)
+    spread = final_of(sites[0], job, tmp_path / "final")["spread"]
+    torch.testing.assert_close(spread, torch.tensor([[1.0, 0.003]]) / 8**2, rtol=1e-5, atol=0)
 
 
 def test_a_result_with_tied_weights_starts_another_job_and_keeps_its_residency_as_a_base(sites) -> None:

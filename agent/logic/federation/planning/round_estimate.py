@@ -57,7 +57,7 @@ class Circumstances(Struct):
     hidden_metered_sites: int = 0
     """Those that are both."""
     buffer_share: float = 0.0
-    """The share of ``values`` that is in buffers, which keep 32 bits in a job that ``marks_buffers``."""
+    """The share of ``values`` that is in buffers, which keep 32 bits."""
 
     def count_owners(self, sites: int) -> int:
         """Return how many of ``sites`` can average a range, if they are as often metered as all sites are."""
@@ -120,8 +120,6 @@ def estimate_round(job: Job, found: Circumstances, training_s: float) -> RoundEs
 
 def estimate_exchange(job: Job, found: Circumstances) -> Exchange:
     """Return what happens between a site's last step of one round and its first of the next."""
-    if not job.marks_buffers:
-        found = replace(found, buffer_share=0.0)
     if not found.region_sites:
         return _Level(job, found, min(found.sites, job.sites_per_round or found.sites)).exchange()
     # A region's delegate is at first the busiest site of its region, and then one of the whole job.

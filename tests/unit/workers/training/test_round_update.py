@@ -47,7 +47,14 @@ def update_of(model, job, base, folder):
 
 @pytest.mark.parametrize(
     ("keys", "amount"),
-    [(RANGED, 2.5), ({}, 2.5), ({"update_bits": 32}, 2.5), ({"update_bits": 32, "robust_rule": "median"}, 3)],
+    [
+        (RANGED, 2.5),
+        ({}, 2.5),
+        ({"result_bits": 32}, 2.5),
+        ({"update_bits": 32}, 2.5),
+        ({"update_bits": 32, "result_bits": 32}, 2.5),
+        ({"update_bits": 32, "robust_rule": "median"}, 3),
+    ],
 )
 def test_buffers_become_the_exact_mean_while_parameters_take_the_outer_step(tmp_path, keys, amount):
     job, model, updates = replace(JOB, **keys), Model(), []
@@ -62,7 +69,7 @@ def test_buffers_become_the_exact_mean_while_parameters_take_the_outer_step(tmp_
         updates.append((release(job, 1, update_of(model, job, base, tmp_path), base)[0], weight))
     ranges = aggregate_ranges(job, 1, base, updates) if job.ranges > 1 else [aggregate(job, 1, base, updates)]
     assert len(ranges) == job.ranges
-    set_parameters(model, parse(apply(job, 1, base, ranges)[0]), "x")
+    set_parameters(model, parse(apply(job, 1, base, ranges)[0] if job.has_small_results else ranges[0]), "x")
     assert model.var.tolist() == [amount / 16] * 2
     assert model.codebook.tolist() == model.running_var.tolist() == (amount * CODEBOOK).tolist()
     assert model.count == 2 * amount
@@ -79,7 +86,7 @@ def test_a_region_follows_the_marks_with_whole_updates_although_its_own_job_woul
 
 @pytest.mark.parametrize("keys", [{"update_bits": 32}, {}, RANGED])
 def test_a_late_update_counts_by_its_change_unless_that_makes_a_variance_negative(tmp_path, keys):
-    job, model = replace(JOB, outer="none", result_bits=32, takes_run=True, **keys), Model()
+    job, model = replace(JOB, outer="none", result_bits=32, staleness_max=1, **keys), Model()
     first = first_parameters(model, job)
 
     def train(base, round_, variance):
@@ -115,6 +122,12 @@ def test_only_shared_buffers_are_marked_and_counted_and_marks_reach_no_model():
     assert torch.equal(other.layer.weight, model.layer.weight)
 
 
-def test_a_job_that_older_sites_can_run_has_no_marks():
+def test_a_job_that_takes_the_plain_mean_of_all_tensors_has_no_marks():
+    model, job = Model(), replace(JOB, outer="none", update_bits=32, result_bits=32)
+    assert first_parameters(model, job) == content(parameters_of(model, "x"))
+
+
+def test_a_job_that_has_begun_without_marks_goes_on_without_them(tmp_path):
     model = Model()
-    assert first_parameters(model, replace(JOB, result_bits=32)) == content(parameters_of(model, "x"))
+    base = content(parameters_of(model, "x"))
+    assert update_of(model, replace(JOB, result_bits=32), base, tmp_path) == base

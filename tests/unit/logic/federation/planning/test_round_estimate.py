@@ -35,14 +35,13 @@ def test_the_aggregator_receives_all_updates_and_sends_the_state_to_the_committe
     assert models(32)[1] == 31
 
 
-def test_buffers_count_with_32_bits_where_they_keep_them() -> None:
+def test_buffers_count_with_32_bits() -> None:
     def received(**keys: Any) -> float:
         found = Circumstances(100_000_000, 10, FAST, buffer_share=0.5)
         return estimate_exchange(replace(JOB, code=bytes(32), **keys), found).received_bytes / MODEL_BYTES
 
     assert received(**SMALL) == pytest.approx(9 * (0.5 + 0.5 * 0.129))
-    assert received(update_bits=4, round_steps=5) == pytest.approx(9 * (0.5 + 0.5 * 0.129))
-    assert received(update_bits=4) == pytest.approx(9 * 0.129)
+    assert received(update_bits=4) == pytest.approx(9 * (0.5 + 0.5 * 0.129))
 
 
 def test_large_rounds_are_averaged_in_groups_or_sampled() -> None:
