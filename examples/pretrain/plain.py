@@ -109,7 +109,7 @@ def replay(folder, job, rounds):
     outer, rows, workers = Outer(first_model(folder, job)), read_rows(folder, "train"), {}
     for updates in rounds:
         for update in updates:
-            if update.has_new_optimizer or update.site not in workers:
+            if update.site not in workers:
                 workers[update.site] = Worker(copy.deepcopy(outer.model))
             worker = workers[update.site]
             worker.model.load_state_dict(outer.model.state_dict())

@@ -11,8 +11,6 @@ class Update:
     site: str
     steps: list[dict]
     """The lines of the log."""
-    has_new_optimizer: bool
-    """The site's trainer has started again since its last committed update."""
 
     @property
     def samples(self):
@@ -44,7 +42,7 @@ def committed(job, logs):
         if not places:
             raise Failed(f"the log of {site} lacks round {round_}; a site keeps only the end of a long log")
         passed, unused[site] = unused[site][: places[-1] + 1], unused[site][places[-1] + 1 :]
-        update = Update(site, passed[-1], any(steps[0]["is_restarted"] for steps in passed))
+        update = Update(site, passed[-1])
         if update.samples != counted["samples"]:
             raise Failed(f"{site} has logged {update.samples} samples in round {round_}, not {counted['samples']}")
         return update

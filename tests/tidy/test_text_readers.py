@@ -147,6 +147,7 @@ MACHINES = {
     "cli/site/new_site_files.py": {"add_settings"},  # changes a file only if it is plain UTF-8
     "config/initial_config_file.py": {"_read_example"},  # the shipped file
     "workers/training/data_positions.py": {"DataPositions.__init__"},
+    "workers/training/saved_states.py": {"SavedStates._load"},
     "workers/training/tensors_kept_between_rounds.py": {"KeptTensors.newest"},
     "workers/training/recipes/shipped.py": {"bundle_of"},
     "workers/bundles/bundle_module.py": {

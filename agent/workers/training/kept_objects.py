@@ -16,6 +16,7 @@ from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 from agent.logic.training.code_report_filter import SCHEDULER_OUT_OF_STEP
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.round_steps import RoundSteps
+from agent.workers.training.saved_states import Part
 
 
 @dataclass(slots=True)
@@ -32,8 +33,9 @@ class _Schedule:
 class KeptObjects:
     """Those of one process, by their names."""
 
-    def __init__(self) -> None:
-        """Nothing is kept yet."""
+    def __init__(self, restore: Callable[[Part], None]) -> None:
+        """Nothing is kept yet. ``restore`` is called for each part of an object that was just made."""
+        self._restore = restore
         self._objects: dict[str, Any] = {}
         self._schedules: dict[str, _Schedule] = {}
         self._round: RoundSteps | None = None
@@ -48,6 +50,18 @@ class KeptObjects:
         """The optimizers among the objects."""
         return [part for kept in self._objects.values() for part in _parts(kept) if isinstance(part, Optimizer)]
 
+    def list_unscheduled(self) -> list[Part]:
+        """Return the parts of all objects, without the schedulers whose state follows from the job's step."""
+        schedules = [schedule for schedule in self._schedules.values() if schedule.has_own_pace or self._uses_batches]
+        schedulers = [scheduler for schedule in schedules for scheduler in schedule.schedulers]
+        following, scheduled = {*map(id, schedulers)}, {id(scheduler.optimizer) for scheduler in schedulers}
+        return [
+            Part(name, number, part, is_scheduled=id(part) in scheduled)
+            for name, kept in self._objects.items()
+            for number, part in enumerate(_parts(kept))
+            if id(part) not in following
+        ]
+
     def begin_round(self, steps: RoundSteps) -> None:
         """Begin an attempt at a round."""
         self._round, self._asked = steps, set()
@@ -60,6 +74,8 @@ class KeptObjects:
             self._drop_schedules(self._schedules[name])
         if name not in self._objects:
             self._objects[name] = made = make()
+            for number, part in enumerate(_parts(made)):
+                self._restore(Part(name, number, part))
             if steps is not None and (schedulers := [*filter(_is_scheduler, _parts(made))]):
                 self._schedules[name] = _Schedule(schedulers, steps.rounds, has_own_pace=step is not None)
         if steps is not None and is_first_call and name in self._schedules:

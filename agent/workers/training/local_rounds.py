@@ -30,12 +30,13 @@ from agent.workers.training.kept_model import KeptModel
 from agent.workers.training.private_steps import PrivateSteps
 from agent.workers.training.round_steps import RoundSteps
 from agent.workers.training.run import Run
+from agent.workers.training.saved_states import SavedStates
 from agent.workers.training.shared_samples import SharedSamples
 from agent.workers.training.site_arguments import site_arguments
 from agent.workers.training.torch_distributed_setup import connect, process_group_for
 from agent.workers.training.training_check import TrainingCheck
 
-RESTARTED = "round {}: this site has nothing from earlier rounds, so run.keep makes its objects anew"
+RESTARTED = "round {}: run.keep makes its objects anew at this site, and restores what it has saved of their state"
 NO_STEPS = (
     "note: train has used neither run.batches nor an optimizer of torch.optim, so with overlap it gets the last round's"
     " result only when it returns, and may learn worse; see docs/train/your-code.md"
@@ -81,11 +82,14 @@ class LocalRounds:
         *,
         folder: Path,
         rank: Rank,
+        cycle: int,
         secret: bytes,
         private: PrivateSteps,
         advanced: Callable[..., None],
     ) -> None:
         """``secret``: decides the order of private samples. ``advanced``: as for ``RoundSteps``; work is optional.
+
+        ``cycle``: that of a standing job.
 
         Raises:
             AttemptFailed: the code's ``train`` cannot do what the job asks for.
@@ -98,7 +102,9 @@ class LocalRounds:
         self.kept: KeptModel | None = None
         self.earlier = EarlierModels(keeps_state=not job.privacy.epsilon)
         device = torch.device("cuda", rank.local) if self.takes_run and torch.cuda.is_available() else "cpu"
-        self.run = Run(rank, torch.device(device))
+        saved = SavedStates(folder, rank, cycle, torch.device(device), self._note_once)
+        # A launcher would copy the files from its hosts and back in every round.
+        self.run = Run(rank, torch.device(device), saved if rank.network == "private" else None)
         self._check = TrainingCheck(rank)
         self._iterations: dict[int, Iteration] = {}
         self._last_round = 0

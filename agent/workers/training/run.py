@@ -12,6 +12,7 @@ from agent.workers.training.batch_forms import moved_to
 from agent.workers.training.kept_objects import KeptObjects
 from agent.workers.training.parallel_model import follow_parameters, parallelize
 from agent.workers.training.round_steps import RoundSteps
+from agent.workers.training.saved_states import SavedStates
 from agent.workers.training.sharded_tensors import reshard
 
 KeptT = TypeVar("KeptT")
@@ -20,13 +21,13 @@ KeptT = TypeVar("KeptT")
 class Run:
     """The training of one job in one process. It is the same object in every round, so kept objects may refer to it."""
 
-    def __init__(self, rank: Rank, device: torch.device) -> None:
-        """``device``: where the model is."""
-        self.device = device
+    def __init__(self, rank: Rank, device: torch.device, saved: SavedStates | None = None) -> None:
+        """``device``: where the model is. ``saved``: None if nothing outlives this process."""
+        self.device, self._saved = device, saved
         self.rank, self.processes = rank.number, rank.processes
         self.is_restarted = False
-        """The job is past its first round, but this process has kept nothing."""
-        self._kept = KeptObjects()
+        """The job is past its first round, but this process has no objects of an earlier one."""
+        self._kept = self._new_kept_objects()
         self._round: RoundSteps | None = None
 
     @property
@@ -69,8 +70,8 @@ class Run:
     def keep(self, name: str, make: Callable[[], KeptT], *, step: int | None = None) -> KeptT:
         """Return the object of this name; ``make`` is called if this process does not have it yet.
 
-        A scheduler of the learning rate is brought to ``step``, by default the global one, and is made again when the
-        job is extended.
+        An object with ``state_dict`` then gets the state that it had after the site's last round. A scheduler of the
+        learning rate is brought to ``step``, by default the global one, and is made again when the job is extended.
         """
         given: object = make  # the job's code may pass anything
         if not callable(given) or isinstance(given, nn.Module):
@@ -119,10 +120,18 @@ class Run:
         """For the trainer: ``train`` was stopped, and what it keeps stays."""
         self._kept.drop_round()
 
+    def save(self, model: nn.Module, room_bytes: int) -> None:
+        """For the trainer: the round's update is written, so save the state of what is kept."""
+        if self._saved is not None:
+            self._saved.save(self._kept.list_unscheduled(), model, room_bytes)
+
     def forget(self) -> None:
-        """For the trainer: drop all that is kept."""
-        self._kept = KeptObjects()
+        """For the trainer: drop all objects that are kept."""
+        self._kept = self._new_kept_objects()
         self._round = None
+
+    def _new_kept_objects(self) -> KeptObjects:
+        return KeptObjects(self._saved.restore if self._saved else lambda _: None)
 
     def _current(self) -> RoundSteps:
         if self._round is None:

@@ -376,6 +376,7 @@ class Trainer:
             code,
             folder=self._folder,
             rank=self._rank,
+            cycle=self._data.cycle if self._data else 0,
             secret=self._secret + f" {job.seed} {self._data.part if self._data else 0}".encode(),
             private=self._private,
             advanced=self._report_progress,
@@ -770,6 +771,8 @@ class Trainer:
             raise AttemptFailed(
                 "training diverged", why=error.what, mend="lower learning_rate", summary=DIVERGED
             ) from None
+        with stopwatch.measuring("parameters"):
+            self._local_rounds().run.save(model, train.room_bytes)
         work = outcome.work
         if work is None and self._samples_of_files:  # the number of files would be a wrong weight
             work = Work(min(self._samples_of_files, AMOUNT_MAX), "samples", 0, train_s)

@@ -84,7 +84,7 @@ async def site(tmp_path_factory):
     await trainers.close()
 
 
-async def train(site, folder, source, rounds, processes=2, **keys):
+async def train(site, folder, source, rounds, processes=2, paused_after=0, **keys):
     """Return the first parameters, the last round's result, and what each round and process has noted."""
     trainers, data = site
     job = replace(JOB, id=JOB_ID, recipe="code", code=bytes(32), epochs=1, batch=4, **keys)
@@ -96,6 +96,8 @@ async def train(site, folder, source, rounds, processes=2, **keys):
     for round_ in range(1, rounds + 1):
         made = await trainers.train(job, data, round_, base, 1, code=code)
         base = made.update
+        if round_ == paused_after:
+            await trainers.release(job.id, is_paused=True)
     notes = {path.name: json.loads(path.read_text()) for path in base.parent.glob("seen-*")}
     last = load_file(base)
     await trainers.release(job.id)
@@ -152,6 +154,15 @@ async def test_a_kept_optimizer_may_be_made_before_the_model_is_sharded(site, tm
     _, alone, _, _ = await train(site, tmp_path, source, 2, processes=1, round_steps=3)
     _, together, _, _ = await train(site, tmp_path, source, 2, round_steps=3)
     torch.testing.assert_close(together, alone)
+
+
+@pytest.mark.parametrize("is_sharded", [False, True])
+async def test_the_optimizer_of_two_processes_outlives_a_pause(site, tmp_path, is_sharded):
+    source = PORTED.format(before="pass", after=f"model = run.parallelize(model, shard={is_sharded})")
+    source = source.replace("SGD", "AdamW")
+    _, steady, _, _ = await train(site, tmp_path, source, 2, round_steps=3)
+    _, paused, _, _ = await train(site, tmp_path, source, 2, paused_after=1, round_steps=3)
+    torch.testing.assert_close(paused, steady, rtol=0, atol=0)
 
 
 async def test_a_pause_is_not_blamed_on_the_code(site, tmp_path):

@@ -94,3 +94,63 @@ def test_the_scheduler_of_code_that_loops_by_itself_is_left_alone(tmp_path):
     site.train(1, 2)
     site.train(3, rounds=3)
     assert site.seen == [0.08, 0.04, 0.02]
+
+
+ROOM = {"room_bytes": 1 << 20}
+STATEFUL = """
+from torch.optim import lr_scheduler, swa_utils
+
+def train(model, data, run):
+    optimizer = run.keep("optimizer", lambda: torch.optim.AdamW(model.parameters(), 0.1))
+    scheduler = run.keep("scheduler", lambda: SCHEDULER)
+    wrapper, average = run.keep("modules", lambda: (nn.Sequential(model), swa_utils.AveragedModel(model).bfloat16()))
+    for inputs, targets in BATCHES:
+        loss_of(wrapper, inputs, targets).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        scheduler.step(*[1.0] * isinstance(scheduler, lr_scheduler.ReduceLROnPlateau))
+        average.update_parameters(model)
+    seen.append(average.state_dict())
+"""
+
+
+def stateful(scheduler="ExponentialLR(optimizer, 0.9)", batches="run.batches(data)"):
+    return STATEFUL.replace("SCHEDULER", f"lr_scheduler.{scheduler}").replace("BATCHES", batches)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        stateful(),
+        stateful("OneCycleLR(optimizer, 0.1, total_steps=20)"),
+        stateful("ReduceLROnPlateau(optimizer, factor=0.5, patience=2)"),
+        stateful("LambdaLR(optimizer, lambda step: 0.9**step)", "[data] * 3"),
+    ],
+    ids=["exponential", "one cycle", "plateau", "own loop"],
+)
+def test_a_restart_changes_nothing_of_what_has_a_state(tmp_path, capsys, code):
+    steady, restarted = (Site(tmp_path / name, code, takes_run=True) for name in ("steady", "restarted"))
+    for site in (steady, restarted):
+        site.train(1, **ROOM)
+        with (site.folder / "1").open("r+b") as file:  # the mean of several sites is not this one's update
+            file.seek(-4, 2)
+            file.write(bytes(4))
+    restarted.restart()
+    for site in (steady, restarted):
+        site.train(2, **ROOM)
+    torch.testing.assert_close(restarted.parameters(2), steady.parameters(2), rtol=0, atol=0)
+    torch.testing.assert_close(restarted.seen[-1], steady.seen[-1], rtol=0, atol=0)
+    assert "warning" not in capsys.readouterr().out
+
+
+def test_a_state_that_cannot_be_saved_or_read_costs_no_round_and_is_named(tmp_path, capsys):
+    site = Site(tmp_path, stateful(), takes_run=True)
+    site.train(1, **ROOM)
+    for path in tmp_path.glob("kept-*"):
+        path.write_bytes(path.read_bytes()[:-1])
+    site.restart()
+    site.train(2, room_bytes=0)
+    printed = capsys.readouterr().out
+    assert "the saved state of 'optimizer' of run.keep cannot be used: the file ends too early" in printed
+    assert "will reset 'optimizer' of run.keep: the job's folder has no room" in printed
+    assert not [*tmp_path.glob("kept-*")], "an older state would not fit the later rounds"

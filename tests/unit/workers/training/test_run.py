@@ -121,7 +121,7 @@ def train(model, data, run):
     assert "anew" not in capsys.readouterr().out
     site.restart()
     site.train(3, step=70, rounds=5)
-    assert "round 3: this site has nothing from earlier rounds" in capsys.readouterr().out
+    assert "round 3: run.keep makes its objects anew" in capsys.readouterr().out
     assert site.seen == [(True, [3], [(70, 4 / 10), (71, 5 / 10)], 72, 10)]
 
 
