@@ -35,6 +35,10 @@ class CausalLmTable:
     messages_column: str = ""
     tokens_column: str = ""
     """At most one of these three. None: the data must have exactly one column with a usual name."""
+    tools_column: str = "tools"
+    """The tools that each chat may call, if the data have this column; empty: none is read."""
+    unusable_share: Annotated[float, Between(0.0, 1.0)] = 0.0
+    """The share of the rows that may be skipped for a mistake, or lose the end of their answers."""
     chat_template: str = ""
     """A Jinja file beside the job file, which replaces the tokenizer's template."""
     sequence: Annotated[int, Between(1, _TOKENS_MAX)] | None = None

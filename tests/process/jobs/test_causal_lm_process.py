@@ -104,7 +104,7 @@ def test_a_running_job_warns_of_skipped_chats_and_its_checkpoint_loads(sites, fo
     push_chats(site, folder, "mixed", ["assistant", "assistant", "agent"])
     keys = 'dataset = "shared:mixed"\nbatch = 1\nepochs = 1000\nlearning_rate = 0.01\n'
     assert "a job has at most 10,000" in submit(site, folder, f"{keys}round_steps = 1").stderr
-    submitted = submit(site, folder, f"{keys}round_steps = 30", "--json")
+    submitted = submit(site, folder, f"{keys}round_steps = 30\n[causal_lm]\nunusable_share = 0.4", "--json")
     assert submitted.returncode == 0, submitted.stderr
     job = json.loads(submitted.stdout)["id"]
     try:

@@ -62,10 +62,16 @@ class Recipe:
         self._sequence: int = sequence or min(positions or SEQUENCE, SEQUENCE)
         row_tokens_max = None if sequence else (positions or sys.maxsize) + 1
         self._reader = SampleReader(
-            self.tokenizer, settings["columns"], text_config.vocab_size, self._sequence, row_tokens_max
+            self.tokenizer,
+            settings["columns"],
+            text_config.vocab_size,
+            self._sequence,
+            row_tokens_max,
+            settings["tools_column"].casefold(),
         )
         self._takes_positions = False
         self._row_log, self._has_begun = RowLog(), False
+        self._read_rows = RowCounts()
         self._idle_rows: RowCounts | None = None
         """Those of a shared dataset that were read since the job began; None once one of them was learned from."""
 
@@ -106,15 +112,17 @@ class Recipe:
     def load(self, table: Any) -> Data:
         """Return the samples of a table.
 
-        A mistake in most rows stops the job before its first step. A later table is one batch, whose rows may all be
-        unusable by chance.
+        A site's own rows and those for validation come before the first step. A later table is one batch of a shared
+        dataset, whose rows may all be unusable by chance.
         """
         samples, counts = self._reader.read(table)
+        self._row_log.write(counts, table.place)
+        self._read_rows.include(counts)
+        self._read_rows.require_usable(self._settings["unusable_share"], is_sample=self._has_begun)
         if not self._has_begun:
-            counts.require_mostly_usable()
+            counts.require_some_sample()
         elif self._idle_rows is not None:
             self._idle_rows.include(counts)
-        self._row_log.write(counts, table.place)
         table.report_rows(skipped=counts.skipped, cut=counts.cut)
         return {"samples": samples, **({"rows": table.sample_ids.tolist()} if self._settings["log_samples"] else {})}
 
@@ -146,7 +154,7 @@ class Recipe:
             if self._settings["log_samples"]:
                 _log_samples(batch, number, rate, run)
         if self._idle_rows is not None and self._idle_rows.rows >= IDLE_ROWS_MIN:
-            self._idle_rows.require_mostly_usable()
+            self._idle_rows.require_some_sample()
 
     def evaluate(self, model: nn.Module, data: Data, run: Any) -> dict[str, float]:
         """Return the mean loss of the held-out tokens, and its perplexity."""

@@ -1,19 +1,22 @@
 """Counts the rows that give no sample or only a part of one, and decides whether that stops the job."""
 
+import math
 import sys
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-EMPTY, CUT = "empty", "cut"
-_TOLD = {
-    EMPTY: "it is empty, and is skipped",
-    CUT: "the end of its answers is cut off; raise sequence under [causal_lm] to keep it",
-}
+EMPTY, CUT = "empty", "AnswerCut"
+DEVIATIONS = 4.0
+"""In a sample of rows, chance adds hardly ever more than so many standard deviations, and as many rows."""
 
 
 class UnusableRow(ValueError):
     """A row has a mistake, so nothing can be learned from it."""
+
+
+class AnswerCut(UnusableRow):
+    """A chat's answers do not end within the tokens that the model sees."""
 
 
 class NothingToLearn(ValueError):
@@ -43,7 +46,10 @@ class RowCounts:
 
     def add(self, *, is_empty: bool, is_cut: bool) -> None:
         """Count a row without a mistake."""
-        self._count(EMPTY if is_empty else CUT if is_cut else "")
+        if is_cut:
+            self.add_unusable(AnswerCut("the end of a chat's answers is cut off; raise sequence under [causal_lm]"))
+        else:
+            self._count(EMPTY if is_empty else "")
 
     def add_unusable(self, error: UnusableRow) -> None:
         """Count a row with a mistake."""
@@ -57,16 +63,32 @@ class RowCounts:
         self.kinds.update(later.kinds)
         self.rows += later.rows
 
-    def require_mostly_usable(self) -> None:
-        """Raise the most frequent mistake if most rows have one. Empty rows count for neither side."""
-        filled = self.rows - self.kinds[EMPTY]
-        if self.rows and not filled:
+    def require_usable(self, share: float, *, is_sample: bool = False) -> None:
+        """Raise the most frequent mistake if more than ``share`` of the rows have one. Empty rows do not count.
+
+        ``is_sample``: they are only some of the dataset's, so chance may have chosen more such rows.
+        """
+        filled, unusable = self.rows - self.kinds[EMPTY], self.kinds.total() - self.kinds[EMPTY]
+        allowed = share * filled
+        if is_sample and share:
+            allowed += DEVIATIONS * (math.sqrt(allowed) + 1)
+        if unusable > allowed:
+            kind = max(self.errors, key=self.kinds.__getitem__)
+            raise type(self.errors[kind])(
+                f"{unusable} of {filled} rows that were read cannot be used whole: {self.errors[kind]}. To skip or cut"
+                f" such rows, raise unusable_share under [causal_lm], which is {share:g}"
+            )
+
+    def require_some_sample(self) -> None:
+        """Raise the most frequent mistake, or ``NothingToLearn``, if all rows were skipped."""
+        if not self.rows or self.skipped < self.rows:
+            return
+        if not self.errors:
             raise NothingToLearn(
                 f"all {self.rows} rows that were read are empty; name another column under [causal_lm]"
             )
-        if 2 * (unusable := self.skipped - self.kinds[EMPTY]) > filled:
-            error = self.errors[max(self.errors, key=self.kinds.__getitem__)]
-            raise type(error)(f"{unusable} of {filled} rows that were read cannot be used: {error}")
+        error = self.errors[max(self.errors, key=self.kinds.__getitem__)]
+        raise type(error)(f"none of {self.rows} rows that were read can be used: {error}")
 
     def _count(self, kind: str) -> None:
         if kind:
@@ -88,6 +110,6 @@ class RowLog:
             before = self._kinds[kind]
             self._kinds[kind] = total = before + count
             if not before or len(str(total)) > len(str(before)):
-                why = _TOLD.get(kind) or f"it is skipped: {counts.errors[kind]}"
+                why = f"it is skipped: {counts.errors.get(kind, 'it is empty')}" if kind != CUT else counts.errors[kind]
                 where = place(counts.first_rows[kind])
                 sys.stderr.write(f"warning: {where} ({total:,} such rows of {self._rows:,} so far): {why}\n")

@@ -7,6 +7,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ TEXTS_AT_ONCE = 256
 """The tokenizer's results take a hundred bytes for each token."""
 GENERATION_TAG = re.compile(r"\{%[-+]?\s*generation\s*[-+]?%\}")
 """With it, a chat template marks the assistant's text."""
+TOOLS_VARIABLE = re.compile(r"\btools\b")
 HALF_CHARACTER = re.compile(r"[\ud800-\udfff]")
 ROLES_EXAMPLE = '[{"role": "user", "content": "..."}, {"role": "assistant", "content": "..."}]'
 ROLES_SHOWN_MAX = 8
@@ -53,6 +55,10 @@ class AnswerBeyondSequence(UnusableRow):
 
 class ChatRefused(UnusableRow):
     """The chat template fails on a chat."""
+
+
+class ToolsNotInTemplate(UnusableRow):
+    """The model would learn to call tools that its prompt does not show."""
 
 
 class AnswersNotFound(UnusableRow):
@@ -97,14 +103,21 @@ class SampleReader:
     """Reads the samples of a table."""
 
     def __init__(
-        self, tokenizer: Any, columns: Mapping[str, str], vocabulary: int, sequence: int, row_tokens_max: int | None
+        self,
+        tokenizer: Any,
+        columns: Mapping[str, str],
+        vocabulary: int,
+        sequence: int,
+        row_tokens_max: int | None,
+        tools_column: str,
     ) -> None:
         """``columns``: a table must have one of them; each with what it holds. ``sequence``: of a text or a chat.
 
         ``row_tokens_max``: rows of tokens are refused beyond it; None: they are cut like texts.
+        ``tools_column``: that of each chat's tools, if a table has it; empty: none is read.
         """
         self._tokenizer, self._columns, self._vocabulary = tokenizer, columns, vocabulary
-        self._sequence, self._row_tokens_max = sequence, row_tokens_max
+        self._sequence, self._row_tokens_max, self._tools_column = sequence, row_tokens_max, tools_column
         if {*columns.values()} == {"messages"}:
             self._require_template()
 
@@ -132,7 +145,9 @@ class SampleReader:
         if kind == "tokens":
             return table[name], self._read_tokens
         self._require_template()
-        return table[name], self._read_chat
+        has_tools = bool(self._tools_column) and self._tools_column in table
+        tools = table[self._tools_column] if has_tools else [None] * len(table[name])
+        return zip(table[name], tools, strict=True), self._read_chat
 
     def _find_column(self, table: Any) -> tuple[str, str]:
         found = [(name, kind) for name, kind in self._columns.items() if name in table]
@@ -218,11 +233,12 @@ class SampleReader:
                 " or name a Jinja file as chat_template under [causal_lm] in the job file"
             )
 
-    def _read_chat(self, cell: Any) -> Iterator[Sample]:
-        if not (turns := _turns_of(cell)):
+    def _read_chat(self, cells: tuple[object, object]) -> Iterator[Sample]:
+        if not (turns := _turns_of(cells[0])):
             return
+        tools = _tools_of(cells[1])
         try:
-            answered = [(tokens, marks) for tokens, marks in self._tokenize_chat(turns) if any(marks[1:])]
+            answered = [(tokens, marks) for tokens, marks in self._tokenize_chat(turns, tools) if any(marks[1:])]
         except (TemplateError, TypeError) as error:
             raise ChatRefused(
                 f"the chat template fails on a chat with {_list_roles(turns)} ({error!s:.200});"
@@ -243,22 +259,31 @@ class SampleReader:
         for tokens, marks in fitting:
             yield Sample(self._checked(torch.tensor(tokens[:end])), torch.tensor(marks[:end]).bool(), is_cut)
 
-    def _tokenize_chat(self, messages: Sequence[Mapping[str, Any]]) -> Iterator[tuple[list[int], list[int]]]:
+    def _tokenize_chat(
+        self, messages: Sequence[Mapping[str, Any]], tools: list[Any] | None
+    ) -> Iterator[tuple[list[int], list[int]]]:
         """Yield the chat's tokens, and for each whether it is the assistant's.
 
         Some templates write an answer differently once another turn follows, for example without its reasoning. Such
         an answer gets a sample of its own, which ends with it.
         """
-        if GENERATION_TAG.search(self._tokenizer.get_chat_template()):
-            marked = self._tokenizer.apply_chat_template(messages, return_assistant_tokens_mask=True)
+        template = self._tokenizer.get_chat_template(tools=tools)
+        if tools and not TOOLS_VARIABLE.search(template):
+            raise ToolsNotInTemplate(
+                "a chat has tools, which the chat template does not show; name another chat_template under [causal_lm],"
+                ' or set tools_column = "" there if the messages describe them'
+            )
+        render = partial(self._tokenizer.apply_chat_template, tools=tools)
+        if GENERATION_TAG.search(template):
+            marked = render(messages, return_assistant_tokens_mask=True)
             yield marked["input_ids"], marked["assistant_masks"]
             return
         text, answers = "", list[range]()
         for place, message in enumerate(messages):
             if message["role"] != "assistant" or not place:  # no prompt leads to a greeting
                 continue
-            prompt = self._tokenizer.apply_chat_template(messages[:place], add_generation_prompt=True, tokenize=False)
-            longer = self._tokenizer.apply_chat_template(messages[: place + 1], tokenize=False)
+            prompt = render(messages[:place], add_generation_prompt=True, tokenize=False)
+            longer = render(messages[: place + 1], tokenize=False)
             if not longer.startswith(prompt):
                 raise AnswersNotFound(
                     "the chat template's prompt is not the beginning of the answered chat; name a template that puts"
@@ -296,6 +321,26 @@ def _turns_of(cell: object) -> list[dict[str, Any]]:
         )
     # Parquet gives each message the keys of all others, and templates ask which keys there are.
     return [{key: value for key, value in turn.items() if value is not None} for turn in messages]
+
+
+def _tools_of(cell: object) -> list[Any] | None:
+    """Return a chat's tools, or None if it has none. A column that is empty in all rows comes as NaN."""
+    if isinstance(cell, Tensor) and cell.isnan().all():
+        return None
+    tools = _parsed(cell)
+    if not isinstance(tools, list) or not all(isinstance(tool, dict) for tool in tools):
+        raise CellOfWrongForm(
+            "each cell of the column of tools must be a list of JSON schemas; correct that,"
+            ' or set tools_column = "" under [causal_lm]'
+        )
+    return (tools if isinstance(cell, str) else _without_padding(tools)) or None
+
+
+def _without_padding(value: Any) -> Any:
+    """Parquet gives each tool the parameters of all others, as nulls. In a schema, only a default may be null."""
+    if isinstance(value, dict):
+        return {key: _without_padding(item) for key, item in value.items() if item is not None or key == "default"}
+    return [*map(_without_padding, value)] if isinstance(value, list) else value
 
 
 def _list_roles(turns: Sequence[Mapping[str, Any]]) -> str:

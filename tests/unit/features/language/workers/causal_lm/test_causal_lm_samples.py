@@ -9,7 +9,7 @@ from transformers import AutoTokenizer
 
 from agent.features.language.cli.causal_lm_recipe import USUAL_COLUMNS
 from agent.features.language.workers.causal_lm import samples
-from agent.features.language.workers.causal_lm.row_counts import NothingToLearn, RowLog
+from agent.features.language.workers.causal_lm.row_counts import AnswerCut, NothingToLearn, RowLog
 from agent.features.language.workers.causal_lm.samples import IGNORED, SampleReader
 from tests.unit.workers.tiny_generators import SIZES, add_tokenizer
 
@@ -43,12 +43,13 @@ def tokenizer(tmp_path):
 
 
 def read_counted(tokenizer, table, sequence=200):
-    return SampleReader(tokenizer, USUAL_COLUMNS, SIZES["vocab_size"], sequence, 9).read(table)
+    return SampleReader(tokenizer, USUAL_COLUMNS, SIZES["vocab_size"], sequence, 9, "tools").read(table)
 
 
-def read(tokenizer, table, sequence=200):
+def read(tokenizer, table, sequence=200, share=0.0):
     found, counts = read_counted(tokenizer, table, sequence)
-    counts.require_mostly_usable()
+    counts.require_usable(share)
+    counts.require_some_sample()
     return found
 
 
@@ -66,7 +67,7 @@ def test_each_token_of_a_long_text_is_a_target_once(tokenizer):
 def test_only_answers_are_learned_as_transformers_marks_them(tokenizer, form):
     wanted = tokenizer.apply_chat_template(CHAT, chat_template=MARKED, return_assistant_tokens_mask=True)
     for tokenizer.chat_template in (PLAIN, MARKED):
-        (sample,) = read(tokenizer, {"messages": [form(CHAT), form(CHAT[:2])]})
+        (sample,) = read(tokenizer, {"messages": [form(CHAT), form(CHAT[:2])]}, share=0.5)
         assert (sample.tokens.tolist(), sample.is_learned.tolist()) == (wanted["input_ids"], wanted["assistant_masks"])
         assert learned(tokenizer, [sample]) == ["hm|4</s>6</s>"]
 
@@ -83,7 +84,7 @@ def test_rows_that_are_skipped_or_cut_are_counted_and_logged(tokenizer, capsys):
     found, counts = read_counted(tokenizer, {"messages": [CHAT, CHAT[:3], OF_AGENT, None]}, sequence=50)
     assert learned(tokenizer, found) == ["hm|4</s>"] * 2
     assert (counts.rows, counts.skipped, counts.cut) == (4, 2, 1)
-    counts.require_mostly_usable()
+    counts.require_usable(0.67)
     log = RowLog()
     for _ in range(10):
         log.write(counts, "row {}".format)
@@ -95,6 +96,42 @@ def test_rows_that_are_skipped_or_cut_are_counted_and_logged(tokenizer, capsys):
 def test_chats_whose_answers_all_lie_beyond_the_sequence_are_refused(tokenizer):
     with pytest.raises(samples.AnswerBeyondSequence, match="raise sequence"):
         read(tokenizer, {"messages": [CHAT]}, sequence=10)
+
+
+@pytest.mark.parametrize(
+    ("odd", "error"), [(CHAT, AnswerCut), (OF_AGENT, samples.NoAssistantTurn)], ids=["cut", "skipped"]
+)
+def test_a_single_chat_that_is_not_learned_whole_is_refused_unless_the_job_allows_its_share(tokenizer, odd, error):
+    table = {"messages": [*[CHAT[:3]] * 19, odd, None]}
+    for share in (0.0, 0.04):
+        with pytest.raises(error, match=r"1 of 20 rows.*unusable_share"):
+            read(tokenizer, table, sequence=50, share=share)
+    assert read(tokenizer, table, sequence=50, share=0.05)
+
+
+def test_chance_excuses_a_few_rows_of_a_sample_only_if_the_job_allows_some(tokenizer):
+    _, few = read_counted(tokenizer, {"messages": [OF_AGENT] * 2})
+    _, many = read_counted(tokenizer, {"messages": [OF_AGENT, CHAT] * 10})
+    few.require_usable(0.01, is_sample=True)
+    for counts, share in ((few, 0.0), (many, 0.01)):
+        with pytest.raises(samples.NoAssistantTurn):
+            counts.require_usable(share, is_sample=True)
+
+
+def tool(**properties):
+    return {"type": "function", "function": {"name": "add", "parameters": {"properties": properties}}}
+
+
+@pytest.mark.parametrize("template", [PLAIN, MARKED])
+def test_tools_are_in_the_prompt_as_transformers_shows_them(tokenizer, template):
+    tools = [tool(a={"default": None})]
+    tokenizer.chat_template = "{% if tools %}{{ tools | tojson }}{% endif %}" + template
+    cells = [json.dumps(tools), [tool(a={"default": None}, of_other_tool=None)], None, "[]"]
+    found = read(tokenizer, {"messages": [CHAT] * 4, "tools": cells}, sequence=400)
+    wanted = [tokenizer.apply_chat_template(CHAT, tools=given)["input_ids"] for given in (tools, tools, None, None)]
+    assert [sample.tokens.tolist() for sample in found] == wanted
+    assert wanted[0] != wanted[-1]
+    assert learned(tokenizer, found) == ["hm|4</s>6</s>"] * 4
 
 
 def test_a_sites_own_files_hold_texts_or_tokens(tokenizer, tmp_path):
@@ -114,6 +151,8 @@ def test_a_sites_own_files_hold_texts_or_tokens(tokenizer, tmp_path):
         ({"text": torch.ones(2)}, samples.CellOfWrongForm, "holds numbers"),
         ({"messages": [[{"from": "human"}]]}, samples.CellOfWrongForm, '"role": "user"'),
         ({"messages": [OF_AGENT, CHAT, OF_AGENT]}, samples.NoAssistantTurn, "2 of 3 rows.*'agent'.*'assistant'"),
+        ({"messages": [CHAT], "tools": [[{"name": "add"}]]}, samples.ToolsNotInTemplate, "tools_column"),
+        ({"messages": [CHAT], "tools": ["add"]}, samples.CellOfWrongForm, "JSON schemas"),
         ({"text": ["", None]}, NothingToLearn, "all 2 rows"),
         ({"text": ["\ud800"]}, samples.CellOfWrongForm, "broken Unicode"),
         ({"input_ids": [[1, 2.5]]}, samples.CellOfWrongForm, "whole numbers"),
