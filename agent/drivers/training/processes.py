@@ -78,6 +78,7 @@ from agent.logic.training.code_report_filter import (
     BAD_ROW,
     COLUMN_UNCLEAR,
     FITTED_TO_BATCH,
+    FITTED_TO_SITE,
     NO_EXAMPLE_HERE,
     START_DIFFERS,
 )
@@ -338,7 +339,7 @@ class Trainers:
                     reply = await ask_to_merge(job, slot.early, request, base, report)
                 else:
                     request = await self._with_room(job, trainer, request, values)
-                    await self._require_independent_rows(job, trainer)
+                    await self._require_independent_rows(job, trainer, is_first_round=(whole_round or round) == 1)
                     reply = await self._train(job, trainer, request, (base, carried), report)
                 reply = replace(reply, work=slot.clock.end(reply.work))
                 result = self._checked_result(job, trainer, request, reply, assigned, policy)
@@ -470,29 +471,34 @@ class Trainers:
         await _keep_rows(reader)
         return TrainingResult(update, WEIGHT, ())
 
-    async def _require_independent_rows(self, job: Job, trainer: JobTrainer) -> None:
-        """Refuse code that computes across rows if ``load`` gets only a few at a time, so that it would learn nonsense.
+    async def _require_independent_rows(self, job: Job, trainer: JobTrainer, *, is_first_round: bool = False) -> None:
+        """Refuse a ``load`` that computes across rows, because the model would learn nonsense.
 
-        DP-SGD gives it single rows, and a shared dataset batches. The recipe ``causal-lm`` is known to read each alone.
+        DP-SGD gives it single rows, a shared dataset batches, and any other job each site's own rows. Those are read
+        again for the check, so only the first round has it. Recipes are known to read each row alone.
         """
-        if trainer.load_verdict or not (trainer.code and trainer.data):
+        code, data = trainer.code, trainer.data
+        if code is None or data is None:
             return
         if job.privacy.is_dp_sgd:
-            found = await self.check_load(job, trainer.data, trainer.code.files, is_made_up=True)
-            if found.verdict not in ("independent", "unknown"):
-                raise AttemptFailed(ACROSS_ROWS, summary=ACROSS_ROWS, cause="code")
-        elif trainer.data.is_shared and not (job.evaluate_only or job.is_causal_lm):
+            if not trainer.load_verdict:
+                found = await self.check_load(job, data, code.files, is_made_up=True)
+                if found.verdict not in ("independent", "unknown"):
+                    raise AttemptFailed(ACROSS_ROWS, summary=ACROSS_ROWS, cause="code")
+                trainer.load_verdict = found.verdict
+            return
+        is_due = data.is_shared or (is_first_round and "load" in code.words and not code.bundle.is_detector)
+        if is_due and not (trainer.load_verdict or job.evaluate_only or job.is_causal_lm):
             try:
-                found = await self.check_load(job, trainer.data, trainer.code.files)
+                found = await self.check_load(job, data, code.files, needs_proof=not data.is_shared)
             except Interrupted:
                 raise
             except AttemptFailed:  # the code has loaded in the job's trainer, so only the check has met a limit
                 found = LoadCheckReply("unknown")
-            if found.verdict == "proven":
-                raise AttemptFailed(FITTED_TO_BATCH, summary=FITTED_TO_BATCH, cause="code")
-        else:
-            return
-        trainer.load_verdict = found.verdict
+            trainer.load_verdict = found.verdict
+        if trainer.load_verdict == "proven":
+            what = FITTED_TO_BATCH if data.is_shared else FITTED_TO_SITE
+            raise AttemptFailed(what, summary=what, cause="code")
 
     async def evaluate(
         self, job: Job, data: LocalData, parameters: Path, code: JobFiles | None = None
@@ -575,16 +581,19 @@ class Trainers:
         return None
 
     async def check_load(
-        self, job: Job, data: LocalData, code: JobFiles, *, is_made_up: bool = False
+        self, job: Job, data: LocalData, code: JobFiles, *, is_made_up: bool = False, needs_proof: bool = False
     ) -> LoadCheckReply:
         """Find out in a separate process whether the code's ``load`` computes across rows.
 
         Raises:
             AttemptFailed: the code cannot be imported, or exceeds a limit.
         """
-        async with self._single_use_trainer(job, data, code, is_loaded=False) as trainer:
-            request = LoadCheckRequest(is_made_up)
-            return await trainer.ask(request, expect=LoadCheckReply, timeout_s=PREPARE_S_MAX)
+        try:  # not in the trainer's folder, where ``load`` would replace a cache of the rows with one of changed rows
+            async with self._single_use_trainer(job, data, code, is_loaded=False, folder=SERVING) as trainer:
+                request = LoadCheckRequest(is_made_up, needs_proof)
+                return await trainer.ask(request, expect=LoadCheckReply, timeout_s=PREPARE_S_MAX)
+        finally:
+            await asyncio.to_thread(shutil.rmtree, self.locate_folder(job.id) / SERVING, ignore_errors=True)
 
     async def count_new_rows(
         self, job: Job, data: LocalData, code: JobFiles | None, *, is_checked: bool = False

@@ -171,7 +171,7 @@ class JobTrainer:
         self.limits = CodeLimits() if code is None else code.limits
         """Those of own code, which grow with its model once that is built."""
         self.load_verdict = ""
-        """The ``LoadCheckReply.verdict`` with which the job may train; empty: ``load`` was not checked."""
+        """The ``LoadCheckReply.verdict`` of the job's code; empty: ``load`` was not checked."""
         self._columns: Sequence[ColumnInfo] = ()
         self._image_size: tuple[int, ...] = ()
         self._job: Job | None = None

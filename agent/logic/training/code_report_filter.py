@@ -158,6 +158,10 @@ FITTED_TO_BATCH: Final = (
     "with a shared dataset, load gets one batch at a time, and this one makes a row's values depend on the other rows:"
     f" {_INSTEAD_OF_FITTING}; what is meant for each batch belongs in train"
 )
+FITTED_TO_SITE: Final = (
+    "load makes a row's values depend on the other rows, so each site would convert them differently: use statistics in"
+    " the job file instead of a scaler, classes there for labels, and a fixed tokenizer"
+)
 MAYBE_FITTED_TO_BATCH: Final = (
     "load gets one batch at a time, and what it makes of a row depends on the other rows. That is harmless if it only"
     f" packs, pads or mixes them; otherwise {_INSTEAD_OF_FITTING}"
@@ -201,6 +205,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
         MISSING_VALUES,
         MISSING_IN_COLUMN,
         FITTED_TO_BATCH,
+        FITTED_TO_SITE,
         NOT_PAIRS,
         OWN_LOOP,
         NEEDS_RUN,

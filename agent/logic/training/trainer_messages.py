@@ -374,6 +374,8 @@ class LoadCheckRequest(Struct):
 
     is_made_up: bool = False
     """Whether to check generated rows with the data's columns, so that the answer reveals nothing about real rows."""
+    needs_proof: bool = False
+    """Of a site's own rows, ask only whether the verdict is ``proven``."""
 
 
 # --- trainer -> control --------------------------------------------------------------------------
@@ -496,7 +498,7 @@ class LoadCheckReply(Struct):
     """Whether the result of ``load`` for a row, or else the model's input in ``evaluate``, depends on other rows."""
 
     verdict: Literal["independent", "dependent", "proven", "in evaluate", "unknown"]
-    """Only a job that trains on a shared dataset gets ``proven``: dependent, and not by packing, padding or chance."""
+    """``proven``, with a shared dataset or ``needs_proof``: dependent, and not by packing, padding or chance."""
 
 
 class Written(Struct):

@@ -4,8 +4,8 @@ It runs them repeatedly, each time from a fresh module.
 """
 
 import os
-from collections.abc import Callable
-from contextlib import redirect_stderr, redirect_stdout
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from functools import cached_property, partial
 from pathlib import Path
 
@@ -48,14 +48,31 @@ def check_load(bundle: CodeBundle, folder: Path, table: ColumnTable) -> LoadChec
 def check_load_of_batches(bundle: CodeBundle, folder: Path, table: ColumnTable) -> LoadCheckReply:
     """As ``check_load``, for a ``load`` that gets each batch of a shared dataset. It builds no model."""
     runs = _Runs(bundle, folder, table)
-    # What the code prints about made-up rows would mislead the reader of the job's log.
-    with Path(os.devnull).open("w", encoding="utf-8") as nowhere, redirect_stdout(nowhere), redirect_stderr(nowhere):
+    with _silenced():
         if runs.started(0).function("load") is None:
             return LoadCheckReply("independent")
         check = partial(check_rows, table, runs.load, has_generator=_has_generator(bundle))
         verdict = check()
         is_proven = verdict == "dependent" and check(needs_proof=True) == "dependent"
     return LoadCheckReply("proven" if is_proven else verdict)
+
+
+def check_load_of_site(bundle: CodeBundle, folder: Path, table: ColumnTable) -> LoadCheckReply:
+    """Look only for proof that ``load`` fits something to a site's own rows, be it only to those for training."""
+    runs, has_generator = _Runs(bundle, folder, table), _has_generator(bundle)
+    loads = [runs.load, runs.load_for_training] if "is_training" in words(bundle) else [runs.load]
+    with _silenced():
+        if runs.started(0).function("load") is None:
+            return LoadCheckReply("independent")
+        verdicts = (check_rows(table, load, has_generator=has_generator, needs_proof=True) for load in loads)
+        return LoadCheckReply("proven" if "dependent" in verdicts else "unknown")
+
+
+@contextmanager
+def _silenced() -> Iterator[None]:
+    """What the code prints about made-up rows would mislead the reader of the job's log."""
+    with Path(os.devnull).open("w", encoding="utf-8") as nowhere, redirect_stdout(nowhere), redirect_stderr(nowhere):
+        yield
 
 
 def _has_generator(bundle: CodeBundle) -> bool:
@@ -77,6 +94,11 @@ class _Runs:
     def load(self, sample: ColumnTable, seed: int) -> object:
         """Return what ``load`` makes of the sample."""
         return _function(self.started(seed), "load")(sample)
+
+    def load_for_training(self, sample: ColumnTable, seed: int) -> object:
+        """As ``load``, for rows that are not held out."""
+        sample.is_training = True
+        return self.load(sample, seed)
 
     def inputs(self, sample: ColumnTable, seed: int) -> list[Tensor]:
         """Return the tensors with which ``evaluate`` first calls the model, or one of its layers."""

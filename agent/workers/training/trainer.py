@@ -109,7 +109,7 @@ from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained,
 from agent.workers.training.hugging_face.publishing import check_publishable, check_published
 from agent.workers.training.job_code import JobCode, takes_table
 from agent.workers.training.kept_model import KeptModel
-from agent.workers.training.load_check import check_load, check_load_of_batches
+from agent.workers.training.load_check import check_load, check_load_of_batches, check_load_of_site
 from agent.workers.training.local_rounds import Attempt, LocalRounds, Outcome
 from agent.workers.training.metrics_validation import compared, differing, results
 from agent.workers.training.missing_values import check_used_samples, try_missing_values
@@ -257,8 +257,8 @@ class Trainer:
                 return self._use.reply(has_gpu=has_gpu)
             case InputsRequest(), []:
                 return self._inputs()
-            case LoadCheckRequest(is_made_up), []:
-                return self._check_load(is_made_up=is_made_up)
+            case LoadCheckRequest() as check, []:
+                return self._check_load(check)
             case RowCheckRequest(), []:
                 return self._check_rows()
             case RowDryRunRequest(rows_max), []:
@@ -525,14 +525,16 @@ class Trainer:
         publish_base = self._prepared_job().publish_base
         return FineTuned(model, self._bundle, self._source, self._loaded_code().variables, publish_base)
 
-    def _check_load(self, *, is_made_up: bool) -> LoadCheckReply:
+    def _check_load(self, request: LoadCheckRequest) -> LoadCheckReply:
         if self._bundle is None or self._tables is None:
             raise UsageError("this trainer was given no data")
         self._seal(self._linked_images())
         table = self._tables[0]
         if self._shared is not None and not self._prepared_job().evaluate_only:
             return check_load_of_batches(self._bundle, self._source, table)
-        table = self._private.make_up_table(table, self._bundle) if is_made_up else table
+        if request.needs_proof:
+            return check_load_of_site(self._bundle, self._source, table)
+        table = self._private.make_up_table(table, self._bundle) if request.is_made_up else table
         return check_load(self._bundle, self._source, table)
 
     def _check_rows(self) -> Written:

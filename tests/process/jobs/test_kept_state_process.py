@@ -14,7 +14,7 @@ from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import JobId
 from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
-from agent.logic.training.code_report_filter import OTHER_PARAMETERS, PROCESSES_DIFFER
+from agent.logic.training.code_report_filter import FITTED_TO_SITE, OTHER_PARAMETERS, PROCESSES_DIFFER
 from agent.logic.training.trainer_messages import AttemptFailed, Interrupted, LocalData
 from tests.unit.workers.recipes_bench import JOB
 
@@ -174,3 +174,24 @@ async def test_a_pause_is_not_blamed_on_the_code(site, tmp_path):
     with pytest.raises(Interrupted):
         await training
     await site[0].release(JOB_ID)
+
+
+async def test_the_check_of_load_leaves_the_files_of_the_real_one_alone(site, tmp_path):
+    source = "def load(table):\n    x = table['x'][:, None]\n    if len(x) > 4:\n"
+    source += "        (Path.home() / 'seen-rows').write_text(json.dumps(x.tolist()))\n    return x, x"
+    *_, notes = await train(site, tmp_path, source, 1, processes=1)
+    rows = {32 * x for (x,) in notes["seen-rows"]}
+    assert len(rows) == 16
+    assert rows < {*range(20)}
+
+
+async def test_a_load_that_fits_a_scaler_fails_a_new_job_but_not_one_that_has_begun(site, tmp_path):
+    source = "def load(table):\n    x = table['x'][:, None]\n    return x - x.mean(), x"
+    with pytest.raises(AttemptFailed) as raised:
+        await train(site, tmp_path, source, 1, processes=1)
+    assert (raised.value.summary, raised.value.cause) == (FITTED_TO_SITE, "code")
+    trainers, data = site
+    job, code = replace(JOB, id=JOB_ID, recipe="code", code=bytes(32)), JobFiles(tmp_path / "bundle")
+    await trainers.release(JOB_ID)
+    assert (await trainers.train(job, data, 2, await trainers.initialise(job, data, code), 1, code=code)).samples
+    await trainers.release(JOB_ID)

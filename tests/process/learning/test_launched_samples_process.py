@@ -71,7 +71,7 @@ def test_hosts_get_a_copy_of_the_samples_that_goes_with_an_erasure_or_the_round(
         (cache,) = wait_for(lambda: [*site.folder.glob("shared/*/work/checkpoint-rows")], 240, "the round", [site])
         site.cli("dataset", "forget", "d", "--request", "r255")
         assert not cache.parents[1].exists()
-        assert not [*site.state_dir.glob("jobs/*/*/checkpoint-rows")]
+        assert not [*site.state_dir.glob("jobs/*/work/checkpoint-rows")]  # the test of load makes up such a row
         wait_for(lambda: has_finished(site.get(f"/1/jobs/{job}")), 240, "the job ends", [site])
         assert sum(map(int, re.findall(r"rack has (\d+) rows", site.cli("job", "logs", job).stdout))) == 20
         wait_for(lambda: not [*(site.folder / "shared").iterdir()], 30, "the copy is deleted")

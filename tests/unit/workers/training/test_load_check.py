@@ -5,7 +5,7 @@ import torch
 
 from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
 from agent.workers.data.column_table import ColumnTable
-from agent.workers.training.load_check import check_load, check_load_of_batches
+from agent.workers.training.load_check import check_load, check_load_of_batches, check_load_of_site
 
 CODE = """
 import torch
@@ -87,3 +87,22 @@ def verdict_for_batches(result: str, folder) -> str:
     table = ColumnTable({"x": x, "label": ["cat", "dog", "eel"] * 7, "tokens": tokens}, 21)
     bundle = CodeBundle("main.py", (SourceFile("main.py", (LOAD % result).encode()),))
     return check_load_of_batches(bundle, folder, table).verdict
+
+
+@pytest.mark.parametrize(
+    ("lines", "is_proven"),
+    [
+        ("return (x - x.mean()) / x.std()", True),
+        ("FITTED.extend([x.mean()] * table.is_training); return x - FITTED[0]", True),
+        ("return x - x.mean() + table.is_training * torch.randn_like(x)", True),
+        ("return x / 50 + table.is_training * torch.randn_like(x)", False),
+        ("return x.unfold(0, 8, 1)", False),
+        ("return x.cumsum(0)", False),
+        ("return x[x > 0.5]", False),
+    ],
+)
+def test_a_scaler_of_a_sites_own_rows_is_proven_also_if_only_training_fits_it(lines, is_proven, tmp_path) -> None:
+    source = f"import torch\nFITTED = []\ndef load(table):\n    x = table['x']\n    {lines}"
+    table = ColumnTable({"x": torch.rand(60, generator=torch.Generator().manual_seed(0))}, 60)
+    found = check_load_of_site(CodeBundle("main.py", (SourceFile("main.py", source.encode()),)), tmp_path, table)
+    assert (found.verdict == "proven") == is_proven
