@@ -7,6 +7,7 @@ threshold, gives wrong predictions. So the job file must decide unless the funct
 import ast
 import symtable
 from collections.abc import Sequence
+from importlib.util import decode_source
 
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import SourceFile
@@ -21,7 +22,7 @@ def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | No
     Raises:
         UsageError: the job file wants a function that the main file lacks, or does not decide a doubtful one.
     """
-    symbols = symtable.symtable(main.content, main.path, "exec").get_symbols()
+    symbols = symtable.symtable(decode_source(main.content), main.path, "exec").get_symbols()
     is_defined = any(symbol.get_name() == NAME and symbol.is_local() for symbol in symbols)
     if wanted and not is_defined:
         raise UsageError(

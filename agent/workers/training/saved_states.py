@@ -100,7 +100,8 @@ class SavedStates:
 
     def _restore_once_placed(self, part: Part) -> None:
         """The code may still shard the parameters or move them to a GPU, but it may read the settings at once."""
-        optimizer, key = part.value, (part.name, part.number)
+        optimizer: Optimizer = part.value
+        key = part.name, part.number
 
         def load_settings(saved: dict[str, Any]) -> None:
             _load_optimizer(optimizer, saved | {"state": {}}, saved["param_groups"])
@@ -108,12 +109,11 @@ class SavedStates:
             optimizer.register_step_pre_hook(load_state)
 
         def load_state(*_: object) -> None:
-            if self._waiting.get(key) is optimizer:
-                del self._waiting[key]
-                rank = 0 if _is_same_in_all_processes(optimizer) else self._rank.number
-                self._load(
-                    part, rank, lambda saved: _load_optimizer(optimizer, saved, [{}] * len(saved["param_groups"]))
-                )
+            if self._waiting.get(key) is not optimizer:
+                return
+            del self._waiting[key]
+            rank = 0 if _is_same_in_all_processes(part.value) else self._rank.number
+            self._load(part, rank, lambda saved: _load_optimizer(part.value, saved, [{}] * len(saved["param_groups"])))
 
         self._load(part, 0, load_settings)
 
