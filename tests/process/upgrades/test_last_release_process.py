@@ -32,6 +32,7 @@ def test_todays_program_lists_the_steps_of_a_running_released_site(sites):
     done = subprocess.run(
         [*ATOLL, "upgrade", "steps", "--json", "--config", hub.config], capture_output=True, check=False
     )
+    assert done.stdout, done.stderr
     steps = {step["key"]: step["is_required"] for step in json.loads(done.stdout)["steps"]}
     assert (done.returncode, steps["listen.plain_http"], steps["upgrades.needs_consent"]) == (1, True, False)
 

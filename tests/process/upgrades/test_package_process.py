@@ -204,7 +204,7 @@ def answer_each_other(berlin: System, shop: System, package: Path) -> float:
         list(pool.map(install, (berlin, shop), [package] * 2))
     berlin.type(MANUAL.step("atoll init"), FOUNDING)
     created = berlin.run(*MANUAL.step("atoll token create --name shop-7").split()).strip()
-    shop.type(MANUAL.step("atoll join", TOKEN=created), CONSENTS)
+    shop.type(MANUAL.step("atoll join TOKEN", TOKEN=created), CONSENTS)
     for site in ("berlin", "shop-7"):
         berlin.type(f"atoll model push examples/double.onnx --name at-{site} --version 1 --sites {site}")
     wait_for(lambda: serves(shop, "at-berlin") and serves(berlin, "at-shop-7"), 30, "both answer")
