@@ -2,21 +2,33 @@
 
 A person at each site reads the code before it may run, and its digest stands for what she has read. So the bundle has
 text and safetensors only, and depends on nothing but the files' names and content.
+
+Every site gets the bundle, and authors keep their data beside their code. So a folder's other files are sent only if
+its ``MANIFEST.in`` lists them.
 """
 
+import glob
+import re
+import shlex
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from agent.cli.bundles.manifest_template import MANIFEST, ManifestTemplate, read_manifest
+from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.text_files import unreadable
+from agent.drivers.model_files.table_file_detection import table_library
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, FILES_MAX, TEXT_CHARS_MAX, CodeBundle, SourceFile
 
 CACHES = {"__pycache__", "node_modules", "venv"}
 PICKLES = {".pkl", ".pickle", ".pt", ".pth", ".joblib", ".ckpt"}
 """Pickle's oldest protocol is plain text."""
+CODE_NAME = re.compile(r".+\.(pyi?|toml)|py\.typed|requirements[\w-]*\.txt|(README|LICENSE)(\.(md|rst|txt))?")
+"""Files that need not be listed. No dataset has such a format."""
 LINE_CHARS_MAX = 120
+NAMES_SHOWN_MAX = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,18 +41,36 @@ class Advice:
 
 
 def read_sources(
-    path: Path, advice: Advice, besides: Path | None = None, fitted: Sequence[Path] = ()
+    path: Path, advice: Advice, besides: Collection[Path] = (), fitted: Sequence[Path] = ()
 ) -> tuple[SourceFile, ...]:
-    """Read a file, or a folder without hidden files, caches, ``besides`` and ``fitted`` models; sorted by path.
+    """Read a file, or the ``list_sources`` of a folder without its ``fitted`` models; sorted by path.
 
     Raises:
-        UsageError: one is missing, too large, or neither text nor safetensors.
+        UsageError: one is missing, too large, neither text nor safetensors, or neither code nor listed.
     """
     if path.is_dir():
-        files = [_read(file, path, advice) for file in list_sources(path, besides) if file not in fitted]
+        found = [file for file in list_sources(path, besides) if file not in fitted]
+        files = [_read(file, path, advice) for file in found]
+        _check_listed(read_manifest(path), found)
     else:
         files = [_read(path, path.parent, advice)]
     return tuple(sorted(files, key=lambda file: file.path))
+
+
+def _check_listed(manifest: ManifestTemplate, files: Sequence[Path]) -> None:
+    unlisted = [
+        file.relative_to(manifest.folder).as_posix()
+        for file in files
+        if not (CODE_NAME.fullmatch(file.name) or manifest.includes(file) or table_library(file))
+    ]
+    if unlisted:
+        pattern = shlex.quote(glob.escape(unlisted[0]))
+        raise UsageError(
+            f"{manifest.folder} has files that are no code: {clean(abridged(unlisted, NAMES_SHOWN_MAX))}",
+            why="they may hold private data, and other sites would get them with the code",
+            mend=f"name each in {manifest.folder / MANIFEST}: the line `exclude {pattern}` keeps it here,"
+            f" and `include {pattern}` sends it",
+        )
 
 
 def pack_sources(path: Path, bundle: CodeBundle) -> bytes:
@@ -61,15 +91,15 @@ def pack_sources(path: Path, bundle: CodeBundle) -> bytes:
     return packed
 
 
-def list_sources(folder: Path, besides: Path | None = None) -> list[Path]:
-    """The folder's files, without hidden ones, caches and ``besides``.
+def list_sources(folder: Path, besides: Collection[Path] = ()) -> list[Path]:
+    """The folder's files, without hidden ones, caches, ``besides``, its manifest and those that this excludes.
 
     Raises:
         UsageError: they are too many, or one is a link.
     """
     found = []
-    for file in _walk(folder):
-        if besides is None or not file.samefile(besides):
+    for file in _walk(folder, read_manifest(folder)):
+        if file != folder / MANIFEST and not any(map(file.samefile, besides)):
             found.append(file)
         if len(found) > FILES_MAX:
             raise UsageError(
@@ -80,18 +110,20 @@ def list_sources(folder: Path, besides: Path | None = None) -> list[Path]:
     return found
 
 
-def _walk(folder: Path) -> Iterator[Path]:
+def _walk(folder: Path, manifest: ManifestTemplate) -> Iterator[Path]:
     for entry in sorted(folder.iterdir()):
         if entry.name.startswith(".") or entry.name in CACHES:
             continue
-        if entry.is_symlink():
+        if entry.is_dir() and not entry.is_symlink():
+            yield from _walk(entry, manifest)
+        elif manifest.includes(entry) is False:
+            continue
+        elif entry.is_symlink():
             raise UsageError(
                 f"{entry} is a symbolic link",
                 why="only files are sent to the sites",
                 mend="replace it by the file, or move it elsewhere",
             )
-        if entry.is_dir():
-            yield from _walk(entry)
         else:
             yield entry
 

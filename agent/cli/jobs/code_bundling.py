@@ -34,7 +34,8 @@ def make_bundle(spec: JobSpec, job_file: Path) -> CodeBundle:
     if recipe := find_code_recipe(spec):
         return recipe.make_bundle(spec, job_file)
     path = job_file.parent / spec.code
-    files = read_sources(path, ADVICE, besides=job_file)
+    kept_statistics = filter(Path.is_file, job_file.parent.glob("*.statistics.json"))
+    files = read_sources(path, ADVICE, besides=(job_file, *kept_statistics))
     bundle = spec.bundle(main_file(path, files, ("main.py",), "Model, train and evaluate"), files)
     pack_sources(path, bundle)  # refuses a bundle that is too large to be looked at
     compile_sources(bundle.files, "submit the job again")

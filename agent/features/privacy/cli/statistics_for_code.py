@@ -168,12 +168,8 @@ def _added(bundle: CodeBundle, spec: JobSpec, job_file: Path, found: TableStatis
             f" fewer than {CELL_ROWS_MIN} rows"
         )
     content = _json(TableStatistics(rows=found.rows, columns=columns)).encode()
-    code = job_file.parent / spec.code
-    # The job file may lie in the code's folder, and the kept copy with it.
-    kept = _kept_path(spec, job_file).resolve()
-    files = [file for file in bundle.files if (code / file.path).resolve() != kept]
-    files = sorted([*files, SourceFile(FILE, content)], key=lambda file: file.path)
-    return parse_bundle(pack_sources(code, replace(bundle, files=tuple(files))))
+    files = sorted([*bundle.files, SourceFile(FILE, content)], key=lambda file: file.path)
+    return parse_bundle(pack_sources(job_file.parent / spec.code, replace(bundle, files=tuple(files))))
 
 
 def _kept_path(spec: JobSpec, job_file: Path) -> Path:

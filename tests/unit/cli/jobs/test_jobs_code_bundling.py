@@ -62,7 +62,45 @@ def test_only_names_and_content_of_the_files_count(folder, tmp_path_factory):
     assert made(folder).packed() == made(other).packed()
 
 
+@pytest.mark.parametrize("name", ["patients.csv", "net/chats.jsonl", "notes.txt", "study.ipynb", "rows", "a [1].md"])
+def test_a_file_that_is_no_code_is_sent_only_if_it_is_listed(folder, name):
+    alone = made(folder).packed()
+    (folder / name).write_text("Erika Mustermann,ill")
+    said = refused(folder)
+    assert f"files that are no code: {name};" in said
+    exclusion, inclusion = said.split("`")[1::2]
+    (folder / "MANIFEST.in").write_text(exclusion)
+    assert made(folder).packed() == alone
+    (folder / "MANIFEST.in").write_text(inclusion)
+    assert {file.path for file in made(folder).files} == {"main.py", "net/layers.py", name}
+
+
+@pytest.mark.parametrize(
+    ("manifest", "sent"),
+    [
+        ("graft net\nexclude *.txt  # private", {"net/a.txt", "net/deep/a.txt"}),
+        ("global-include *.txt\nprune net/deep/", {"a.txt", "net/a.txt"}),
+        ("global-exclude *.txt\n\ninclude */a.txt", {"net/a.txt"}),
+        ("global-exclude a.*\nrecursive-include net/deep *.csv *.txt", {"net/deep/a.txt"}),
+        ("graft .\nrecursive-exclude net *.txt", {"a.txt"}),
+    ],
+)
+def test_the_last_line_of_the_manifest_that_matches_decides(folder, manifest, sent):
+    (folder / "net/deep").mkdir()
+    for name in ("a.txt", "net/a.txt", "net/deep/a.txt"):
+        (folder / name).write_text("a")
+    (folder / "MANIFEST.in").write_text(manifest)
+    assert {file.path for file in made(folder).files} == {"main.py", "net/layers.py", *sent}
+
+
+@pytest.mark.parametrize("line", ["vocabulary.txt", "include", "exlude a.csv", "recursive-include net", "include 'a"])
+def test_a_wrong_line_of_the_manifest_is_named(folder, line):
+    (folder / "MANIFEST.in").write_text(f"# files\n{line}")
+    assert "MANIFEST.in, line 2 is no command" in refused(folder)
+
+
 def test_what_no_person_can_read_is_refused(folder):
+    (folder / "MANIFEST.in").write_text("include *")
     (folder / "weights.safetensors").write_bytes(b"\x02" + bytes(7) + b"{}")
     assert len(made(folder).files) == 3
     (folder / "weights.pt").write_bytes(b"PK\x03\x04\x00\x80")
@@ -76,6 +114,7 @@ def test_what_no_person_can_read_is_refused(folder):
 
 
 def test_too_much_code_is_refused_by_name(folder):
+    (folder / "MANIFEST.in").write_text("include *.csv")
     (folder / "a.csv").write_text("1,2\n" * 500_000)
     (folder / "b.csv").write_text("1,2\n" * 600_000)
     assert "b.csv alone has 2400000" in refused(folder)

@@ -45,6 +45,14 @@ def test_what_does_not_belong_there_is_refused_with_advice(folder):
     assert "serve.py, line 1" in refused(folder)
 
 
+def test_data_beside_the_code_is_refused_but_a_saved_model_is_not(folder):
+    (folder / "trees.json").write_text('{"learner": {}}')
+    (folder / "customers.json").write_text('[{"name": "Erika"}]')
+    assert "files that are no code: customers.json;" in refused(folder)
+    (folder / "MANIFEST.in").write_text("exclude customers.json")
+    assert [file.path for file in bundled(folder).files] == ["serve.py", "tools.py", "trees.json"]
+
+
 def test_an_exported_model_with_a_script_beside_it_is_no_code(folder):
     assert is_code(folder)
     assert is_code(folder / "serve.py")

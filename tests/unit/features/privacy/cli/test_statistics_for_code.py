@@ -61,6 +61,7 @@ def test_a_damaged_copy_is_neither_used_nor_replaced(tmp_path: Path, text: str) 
 
 def test_a_file_of_the_code_is_not_replaced(tmp_path: Path) -> None:
     (tmp_path / "statistics.json").write_text("{}")
+    (tmp_path / "MANIFEST.in").write_text("include statistics.json")
     with pytest.raises(UsageError, match="rename the file"):
         files(tmp_path, code=".")
 
