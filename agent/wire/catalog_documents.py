@@ -613,6 +613,13 @@ class Job(Body):
     """
     publish_base: Annotated[str, AtMost(2 * NAME_CHARS_MAX + 1)] = omitted("")
     """``NAME:VERSION`` of the model for which it publishes its LoRA adapter; empty: it publishes a whole model."""
+    labels_results: bool = omitted(False)
+    """The files of its result carry its residency. Those of earlier jobs stay the same to the bit."""
+
+    @property
+    def result_label(self) -> tuple[str, ...]:
+        """The residency that the files of its result carry; empty: none."""
+        return self.residency if self.labels_results else ()
 
     @property
     def shared_name(self) -> str:

@@ -203,13 +203,15 @@ MACHINES = {
     "drivers/model_files/file_parts.py": {"_Reader.readinto"},
     "cli/jobs/base_folder_packing.py": {"write_stand_in", "with_settings"},
     "cli/jobs/fine_tuned_folder.py": {"unpack_folder"},
-    "workers/training/hugging_face/fine_tuned.py": {"FineTuned.labels", "FineTuned.write_archive"},
+    "workers/training/hugging_face/fine_tuned.py": {"FineTuned.labels"},
     "features/language/workers/fine_tuned/conversion.py": {"convert_generator", "_json"},
     "features/pipelines/workers/fine_tuned/publisher.py": {"PipelinePublisher.convert"},
     "features/pipelines/workers/detector.py": {"Frames.__init__"},
     "features/language/cli/causal_lm_recipe.py": {"TransformersCausalLm.make_bundle"},
     "features/pipelines/cli/detector_recipe.py": {"TransformersDetector.make_bundle"},
     "cli/jobs/submit.py": {"_upload"},
+    "cli/jobs/result_labels.py": {"_read_label"},
+    "daemon/jobs/result_routes.py": {"send_result"},
     # wheels, and what pip writes
     "cli/bundles/wheel_locking.py": {"_append", "_installed", "_pip", "_resolved"},
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob

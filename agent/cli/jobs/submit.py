@@ -25,9 +25,10 @@ from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes, with_rec
 from agent.cli.jobs.estimate_report import format_estimate, report_estimate
 from agent.cli.jobs.privacy_steps import PrivacySteps
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
+from agent.cli.jobs.result_labels import Label, check_within, find_job_label, find_labels, inherit, list_code_labels
 from agent.cli.jobs.round_planning import GivenFigures, find_basis, has_choice, read_given_figures, with_chosen_exchange
 from agent.cli.jobs.start_matching import match_start
-from agent.cli.jobs.start_parameters import Start, check_start_fits, prepared_start
+from agent.cli.jobs.start_parameters import SUFFIX, Start, check_start_fits, prepared_start
 from agent.cli.jobs.status import ENDED, follow
 from agent.cli.jobs.train_signature import takes_run
 from agent.cli.jobs.training_formatting import format_exchange_note
@@ -250,8 +251,8 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack, *, is_dry_run: bo
     code = make_bundle(spec, file) if spec.code else None
     client = caller.client
     dataset = read_dataset(client, spec.shared_name) if spec.shared_name else None
-    if dataset is not None and (residency := dataset.residency) and not spec.residency:
-        raw, spec = {**raw, "residency": residency}, replace(spec, residency=tuple(residency))
+    if residency := _settle_residency(client, spec, file, code, dataset, is_given="residency" in raw):
+        raw, spec = {**raw, "residency": [*residency]}, replace(spec, residency=residency)
     raw, is_publishers = (raw, False) if is_dry_run else _check_signer(raw, spec, caller)
     raw, served_base = _bind_adapter(raw, spec, file, client)
     lacks_statistics = is_dry_run and bool(spec.statistics)
@@ -287,6 +288,31 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack, *, is_dry_run: bo
     return _PreparedJob(
         spec, raw, code, wheels, base, start, is_start_altered, replaced, is_publishers, file_keys, built
     )
+
+
+def _settle_residency(
+    client: AdminClient,
+    spec: JobSpec,
+    file: Path,
+    code: CodeBundle | None,
+    dataset: DatasetDetails | None,
+    *,
+    is_given: bool,
+) -> tuple[str, ...]:
+    """Return the job's own residency, or else the places that all of its dataset and files allow."""
+    start_file = spec.start if spec.start.endswith(SUFFIX) else ""
+    labels = [label for name in (start_file, spec.base) if name for label in find_labels(client, file.parent / name)]
+    labels += list_code_labels(code) if code else ()
+    if is_given:
+        check_within(client, spec.residency, labels, "residency")
+    if spec.residency:  # the site compares it with that of the dataset, and of the job that ``start`` names
+        return spec.residency
+    if not (is_given or start_file):
+        labels += find_job_label(client, spec.start.partition(":")[0])
+    of_dataset = tuple(dataset.residency) if dataset is not None else ()
+    if labels and of_dataset:
+        labels.append(Label(spec.dataset, of_dataset))
+    return inherit(client, labels, "the job") if labels else of_dataset
 
 
 def _check_signer(raw: Json, spec: JobSpec, caller: Caller) -> tuple[Json, bool]:
@@ -350,6 +376,7 @@ def _upload_and_submit(prepared: _PreparedJob, given: GivenFigures, caller: Call
     if has_choice(job, prepared.file_keys, prepared.built, given):
         job = with_chosen_exchange(job, prepared.file_keys, find_basis(client, job, prepared.built, given))
     job = replace(job, contract=prepared.replaced.contract, is_start_altered=prepared.is_start_altered)
+    job = replace(job, labels_results=bool(job.residency))
     author = key_id(caller.signer.public_key())
     if prepared.is_publishers or is_submitter(client, author):
         job = replace(job, id=own_job_id(job.id, author))

@@ -4,6 +4,7 @@ from contextlib import ExitStack
 from dataclasses import fields, replace
 from functools import partial
 
+from agent.cli.jobs.result_labels import Label, check_within, find_labels, inherit
 from agent.cli.models.formats.model_format import ModelFormat, NotConverted, PreparedModel, Push, check_no_wheels
 from agent.cli.models.formats.registry import list_formats
 from agent.cli.models.formats.task_options import TaskOptions
@@ -11,10 +12,13 @@ from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.models.hugging_face.model_downloads import GgufDownload
 from agent.cli.models.model_source import resolve_source
+from agent.cli.models.push_documents import find_former_version
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.repeated_options import check_options_repeated, list_lasting_options
 from agent.cli.shared.client import AdminClient
+from agent.cli.shared.local_site_folder import LOCAL
 from agent.cli.shared.reporting import note
+from agent.cli.shared.site_queries import read_status
 from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import UsageError
 
@@ -32,9 +36,27 @@ def complete_options(options: PushOptions, stack: ExitStack) -> PushOptions:
 
 def consult_site(client: AdminClient, options: PushOptions) -> PushOptions:
     """Return the options with what follows from the catalog and the sites, before any download."""
+    given = options.residency
     for model_format in list_formats():
         options = model_format.consult_site(client, options)
+    if options.upstream is None and (labels := find_labels(client, options.file)):
+        if given is None:
+            options = replace(options, residency=_inherit_residency(client, options, labels))
+        else:
+            check_within(client, given, labels, "--residency")
     return replace(options, pushed_with=list_lasting_options(options))
+
+
+def _inherit_residency(client: AdminClient, options: PushOptions, labels: list[Label]) -> tuple[str, ...]:
+    """Return the places that the files allow, as far as the model would get them without their labels."""
+    if options.residency:
+        labels = [*labels, Label("its base", options.residency)]
+    elif former := find_former_version(client, options):
+        places = tuple(place for place in former.residency if place != LOCAL)
+        labels = [*labels, Label(f"{former.name}:{former.version}", places)] if places else labels
+    residency = inherit(client, labels, options.name)
+    # The site of ``atoll serve`` is the machine that has the files. It gets a jurisdiction before others can join it.
+    return (*residency, LOCAL) if read_status(client).jurisdiction == LOCAL else residency
 
 
 def fetch_model(client: AdminClient, options: PushOptions, stack: ExitStack) -> PushOptions:

@@ -9,6 +9,7 @@ GET     /1/jobs/{job}/result/{part}   the bytes of a ``Part``, or with ``checkpo
 
 import asyncio
 import os
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Literal, Protocol, TypeAlias, cast, get_args
@@ -46,8 +47,10 @@ class Checkpoint(Struct):
 class ResultOperations(Protocol):
     """Operations that the daemon implements; failures are ``AtollError``."""
 
-    async def result(self, job: str, part: Part) -> Path:
+    async def result(self, job: str, part: Part) -> "Path | FileOfParts":
         """A file with that part of the job's result, fetched from other sites if necessary.
+
+        If it gets a residency label, all its parts are in one file.
 
         Raises:
             NotFound: no such job, or it has no such result.
@@ -80,30 +83,37 @@ def routes(operations: ResultOperations) -> list[web.RouteDef]:
                 checkpoint = await find(job)
             with checkpoint.file:
                 record_for_login(request, f"download the checkpoint of round {checkpoint.round} of job {job}")
-                return await _send(request, checkpoint)
+                headers = {ROUND_HEADER: str(checkpoint.round), PARAMETERS_HEADER: checkpoint.parameters.hex()}
+                return await _send(request, checkpoint.content, checkpoint.file, headers)
         async with keeping_client_waiting(request):
-            path = await operations.result(job, cast("Part", part))
+            found = await operations.result(job, cast("Part", part))
         record_for_login(request, f"download {part} of job {job}")
-        return web.FileResponse(path, headers={"Content-Type": "application/octet-stream"})
+        return await send_result(request, found, {})
 
     return [LoginRoute("submitter", web.get("/1/jobs/{job}/result/{part}", result))]
 
 
-async def _send(request: web.Request, checkpoint: Checkpoint) -> web.StreamResponse:
-    response = web.StreamResponse(
-        headers={
-            "Content-Type": "application/octet-stream",
-            ROUND_HEADER: str(checkpoint.round),
-            PARAMETERS_HEADER: checkpoint.parameters.hex(),
-        }
-    )
-    response.content_length = checkpoint.content.size
+async def send_result(
+    request: web.Request, found: "Path | FileOfParts", headers: Mapping[str, str]
+) -> web.StreamResponse:
+    """Respond with what ``ResultOperations.result`` has returned."""
+    if isinstance(found, Path):
+        return web.FileResponse(found, headers={"Content-Type": "application/octet-stream", **headers})
+    with found.parts[0].file.open("rb", buffering=0) as file:
+        return await _send(request, found, file, headers)
+
+
+async def _send(
+    request: web.Request, content: "FileOfParts", file: BinaryIO, headers: Mapping[str, str]
+) -> web.StreamResponse:
+    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", **headers})
+    response.content_length = content.size
     with suppress(ConnectionError):  # the reader is gone
         await response.prepare(request)
-        await response.write(checkpoint.content.head)
-        for part in checkpoint.content.parts:
+        await response.write(content.head)
+        for part in content.parts:
             for at in range(part.start, part.end, CHUNK_BYTES):
                 count = min(CHUNK_BYTES, part.end - at)
-                await response.write(await asyncio.to_thread(os.pread, checkpoint.file.fileno(), count, at))
-        await response.write_eof()
+                await response.write(await asyncio.to_thread(os.pread, file.fileno(), count, at))
+        await response.write_eof(content.tail)
     return response

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Container, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from agent.config.sections.datasets import DatasetSection
 from agent.daemon.api.logins import LOGIN, this_site
@@ -35,6 +36,9 @@ from agent.wire.catalog_documents import Job
 from agent.wire.data_report import Columns, DataCheck
 from agent.wire.messagepack_codec import unpack
 
+if TYPE_CHECKING:
+    from agent.drivers.model_files.file_parts import FileOfParts
+
 SMALL_BLOB_S = 5.0
 """Longest time to fetch the sites' evaluations, while a person waits for the job's state."""
 CHECKPOINT_TRIES = 3
@@ -59,6 +63,17 @@ def _before_open_cycle(job: Job, value: JobValue) -> JobValue:
             mend=f"atoll job resume {job.id} lets the open cycle end",
         )
     return replace(value, parameters=parameters, best=None)
+
+
+def _label(path: Path, part: Part, residency: tuple[str, ...], content: "FileOfParts | None" = None) -> "FileOfParts":
+    """Return a blob with the label; ``content`` replaces its own."""
+    from agent.drivers.model_files import residency_labels  # noqa: PLC0415 - loaded on first use
+    from agent.logic.training.safetensors_header import UNTIED_FROM  # noqa: PLC0415 - as above
+
+    if part == "model":
+        return residency_labels.label_graph(path, residency)
+    content = content or residency_labels.whole_file(path)
+    return residency_labels.label_tensors(content, residency, **{UNTIED_FROM: path.name}) if residency else content
 
 
 class AdminJobResults:
@@ -100,9 +115,16 @@ class AdminJobResults:
         require_current(bound.path, bound.residency)
         return bound.local_data()
 
-    async def result(self, job: str, part: Part) -> Path:
+    async def result(self, job: str, part: Part) -> "Path | FileOfParts":
         """See ``ResultOperations.result``."""
         machine = self._driver.site.site_jobs.find(job)
+        path = await self._stored_result(machine, part)
+        if part == "folder" or not machine.job.result_label:  # the trainer labels the files of a folder
+            return path
+        return await asyncio.to_thread(_label, path, part, machine.job.result_label)
+
+    async def _stored_result(self, machine: JobMachine, part: Part) -> Path:
+        job = machine.job.id
         if not machine.is_over:
             await observe(self._driver, [machine], Observed())
         value = self._ended(machine)
@@ -132,8 +154,7 @@ class AdminJobResults:
 
     async def checkpoint(self, job: str) -> Checkpoint:
         """See ``ResultOperations.checkpoint``."""
-        from agent.drivers.model_files.file_parts import FileOfParts, FilePart  # noqa: PLC0415 - loaded on first use
-        from agent.drivers.model_files.untied_parameters import untied  # noqa: PLC0415 - as above
+        from agent.drivers.model_files.untied_parameters import untied  # noqa: PLC0415 - loaded on first use
 
         machine = self._driver.site.site_jobs.find(job)
         self._require_residency(machine.job)
@@ -145,7 +166,7 @@ class AdminJobResults:
             try:
                 path = await self._here(machine, value.parameters)
                 content = await asyncio.to_thread(untied, path) if machine.job.code else None
-                content = content or FileOfParts(b"", [FilePart(path, 0, path.stat().st_size)])
+                content = await asyncio.to_thread(_label, path, "final", machine.job.result_label, content)
                 return Checkpoint(value.round, value.parameters, content, path.open("rb", buffering=0))
             except (AtollError, FileNotFoundError):
                 await observe(self._driver, [machine], Observed())
@@ -158,7 +179,7 @@ class AdminJobResults:
 
     async def checkpoint_folder(self, job: str) -> Checkpoint:
         """See ``ResultOperations.checkpoint_folder``."""
-        from agent.drivers.model_files.file_parts import FileOfParts, FilePart  # noqa: PLC0415 - loaded on first use
+        from agent.drivers.model_files.residency_labels import whole_file  # noqa: PLC0415 - loaded on first use
 
         machine = self._driver.site.site_jobs.find(job)
         # Own code may train tensors that stay at the sites, which shows only at the end.
@@ -168,8 +189,7 @@ class AdminJobResults:
         with latest.file:  # the rounds may remove the blob before the trainer has started
             async with self._export(machine) as (export, code):
                 path = await self._folder(machine.job, export, latest.file.fileno(), code)
-        content = FileOfParts(b"", [FilePart(path, 0, path.stat().st_size)])
-        return replace(latest, content=content, file=path.open("rb", buffering=0))
+        return replace(latest, content=whole_file(path), file=path.open("rb", buffering=0))
 
     async def _parameters(self, machine: JobMachine, digest: Digest) -> Path:
         """As ``_here``, in the form for users (``untied``), and with an error that says how to get parameters back."""

@@ -23,15 +23,16 @@ class FilePart(Struct):
 
 
 class FileOfParts(Struct):
-    """A file that is ``head``, followed by ``parts``."""
+    """A file that is ``head``, followed by ``parts`` and ``tail``."""
 
     head: bytes
     parts: Sequence[FilePart]
+    tail: bytes = b""
 
     @property
     def size(self) -> int:
         """Its length in bytes."""
-        return len(self.head) + sum(part.end - part.start for part in self.parts)
+        return len(self.head) + sum(part.end - part.start for part in self.parts) + len(self.tail)
 
     def open(self) -> BinaryIO:
         """Open it for reading, which raises ``OSError`` if a part cannot be read whole."""
@@ -42,6 +43,7 @@ class _Reader(io.RawIOBase):
     def __init__(self, whole: FileOfParts) -> None:
         self._whole, self._at = whole, 0
         self._starts = [*accumulate((part.end - part.start for part in whole.parts), initial=len(whole.head))]
+        self._starts.append(whole.size)
 
     def readable(self) -> bool:
         return True
@@ -61,6 +63,9 @@ class _Reader(io.RawIOBase):
         if number < 0:
             count = len(wanted)
             wanted[:] = self._whole.head[self._at : self._at + count]
+        elif number == len(self._whole.parts):
+            count = len(wanted)
+            wanted[:] = self._whole.tail[self._at - self._starts[number] :][:count]
         else:
             part = self._whole.parts[number]
             with part.file.open("rb", buffering=0) as file:

@@ -101,6 +101,7 @@ _JOB_KEYS_ADDED = (
     "exchange_note",
     "cuts_quantized_updates",
     "publish_base",
+    "labels_results",
 )
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 _TABLES = {name: kind for name, kind in KINDS.items() if kind.table is not None}

@@ -31,7 +31,7 @@ GUARD_TENSOR: Final = "atoll.moved_classes_need_release_0_5"
 """One byte in such a ``start``. Older releases ignore ``FORMER_NUMBERS``, but refuse a tensor that the model lacks."""
 
 UNTIED_FROM: Final = "untied_from"
-"""In the metadata of a result whose markers have been resolved: the digest of the parameters that travelled."""
+"""In the metadata of a result with a residency or resolved markers: the digest of the parameters that travelled."""
 
 
 class StoredTensor(Struct):

@@ -522,8 +522,10 @@ class Trainer:
 
     def _fine_tuned(self, model: nn.Module) -> FineTuned:
         assert self._bundle is not None, "prepared together with the job"
-        publish_base = self._prepared_job().publish_base
-        return FineTuned(model, self._bundle, self._source, self._loaded_code().variables, publish_base)
+        job = self._prepared_job()
+        fine_tuned = FineTuned(model, self._bundle, self._source, self._loaded_code().variables, job.publish_base)
+        fine_tuned.result_label = job.result_label
+        return fine_tuned
 
     def _check_load(self, request: LoadCheckRequest) -> LoadCheckReply:
         if self._bundle is None or self._tables is None:

@@ -161,7 +161,9 @@ def test_a_model_that_is_worse_than_in_the_job_of_its_start_is_held_back(sites: 
     assert "check of start: FAILED: accuracy is 0." in told
     assert "check of export: passed" in told
     hub.cli("job", "result", shown["id"], "--out", str(hub.folder / "held"))
-    hub.cli("model", "push", str(hub.folder / "held/model.onnx"), "--name", "anyway")
+    copy = shutil.copy(hub.folder / "held/model.onnx", hub.folder / "renamed.onnx")
+    hub.cli("model", "push", str(copy), "--name", "anyway")
+    assert [row["residency"] for row in hub.json("model", "list")["models"] if row["name"] == "anyway"] == [["DE"]]
 
 
 def test_a_job_only_evaluates(sites: list[Daemon], stopped: dict) -> None:
@@ -197,7 +199,7 @@ def test_a_start_or_base_that_does_not_fit_or_would_travel_too_far_is_refused(
     assert "may be in DE only" in refusal(start=job, residency=["DE", "FR"], **recipe)
     hub.cli("job", "result", job, "--out", str(hub.folder / "stopped"))
     assert "may be in DE only" in refusal(start="stopped/best.safetensors", residency=[], **recipe)
-    # Under another name and without its job.json, the file is still the job's blob.
+    # Under another name and without its job.json, the file still has the label.
     shutil.copy(hub.folder / "stopped/best.safetensors", hub.folder / "body.safetensors")
     built_on = {"base": "body.safetensors", "share": ["bias"]}
     assert "may be in DE only" in refusal(residency=["DE", "FR"], **built_on)

@@ -199,10 +199,11 @@ def test_a_result_with_tied_weights_starts_another_job_and_keeps_its_residency_a
     hub = sites[0]
     first = run(hub, TIED, residency=["DE"])
     final_of(hub, first, hub.folder / "result.safetensors")
-    done = hub.cli("job", "submit", job_file(hub, TIED, base="result.safetensors", share=["drift"]), ok=False)
-    assert f"the result of {first['id']} may be in DE only" in done.stderr
-    second = run(hub, TIED, residency=["DE"], start=first["id"])
+    file = job_file(hub, TIED, base="result.safetensors", share=["drift"], residency=[])
+    assert "result.safetensors may be in DE only" in hub.cli("job", "submit", file, ok=False).stderr
+    second = run(hub, TIED, start=first["id"])
     assert final_of(hub, second, hub.folder / "result.safetensors")["drift"].tolist() == [1 + 2 * 2**-7] * 2
+    assert b'"atoll.residency":"DE"' in (hub.folder / "result.safetensors").read_bytes()
 
 
 def test_a_site_that_is_too_small_stays_out_and_says_why(sites) -> None:

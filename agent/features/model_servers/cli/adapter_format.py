@@ -17,6 +17,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.model_queries import list_rollouts, list_versions, suggest_model
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
+from agent.cli.shared.residency_labels import find_common
 from agent.cli.shared.text_files import unreadable
 from agent.drivers.model_files.nonfinite_weights import find_nonfinite_tensor
 from agent.features.model_servers.cli.engine_files import list_folder, open_checked, pack_archive
@@ -145,11 +146,8 @@ def _limit_residency(client: AdminClient, former: ModelVersion | None, base: Mod
     """Return where both the base and the adapter's version before may be."""
     if former is None or former.residency in ((), base.residency):
         return base.residency
-    answer = client.get(
-        "/1/publishing", model=former.name, label=" ".join(former.residency), within=" ".join(base.residency)
-    )
-    if common := PresentDeployment.read(answer).common_residency:
-        return tuple(common)
+    if common := find_common(client, former.residency, base.residency):
+        return common
     raise UsageError(
         f"{former.name} may be only in {', '.join(former.residency)}, and its base only in {', '.join(base.residency)}",
         mend="choose another base, or give --residency",

@@ -7,8 +7,7 @@ import mmap
 from collections.abc import Mapping
 
 from agent.foundation.errors import Malformed
-from agent.logic.serving.onnx.editable_model import message
-from agent.logic.serving.onnx.protobuf_wire_format import DecodeError, Kind, fields
+from agent.logic.serving.onnx.protobuf_wire_format import DecodeError, Kind, delimited, fields
 
 NOTES_MAX = 1000
 """Most notes that are read; exporters write about ten."""
@@ -41,5 +40,7 @@ def read_notes(content: bytes | mmap.mmap) -> dict[str, str]:
 
 def encoded_notes(notes: Mapping[str, str]) -> bytes:
     """Return what adds the notes to a model when it is appended to its file."""
-    entries = [{"key": key, "value": value} for key, value in notes.items()]
-    return bytes(message("ModelProto", metadata_props=entries).SerializeToString())
+    pieces = []
+    for key, value in notes.items():
+        pieces += delimited(_NOTES, *delimited(_KEY, key.encode()), *delimited(_VALUE, value.encode()))
+    return b"".join(pieces)

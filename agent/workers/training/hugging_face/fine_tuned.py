@@ -17,6 +17,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from agent.drivers.model_files.residency_labels import label_tensors, whole_file
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.base_folder import FOLDER
 from agent.logic.bundles.code_bundle import CodeBundle
@@ -59,6 +60,8 @@ class FineTuned:
     ) -> None:
         """``source``: the code's folder. ``variables``: those at the top of its main file."""
         self.publish_base = publish_base
+        """As in ``Job``."""
+        self.result_label: tuple[str, ...] = ()
         """As in ``Job``."""
         self.model, self.inner = model, transformers_model(model)
         self._bundle, self._base, self._variables = bundle, source / FOLDER, [*variables]
@@ -191,8 +194,11 @@ class FineTuned:
                 self.save(Path(made), with_adapter=True)
             for path in sorted(member for member in Path(made).rglob("*") if member.is_file()):
                 entry = tarfile.TarInfo(path.relative_to(made).as_posix())  # without time and owner
-                entry.size = path.stat().st_size
-                with path.open("rb") as content:
+                member = whole_file(path)
+                if self.result_label and path.suffix == ".safetensors":
+                    member = label_tensors(member, self.result_label)
+                entry.size = member.size
+                with member.open() as content:
                     out.addfile(entry, content)
 
     def save_without_weights(self, folder: Path) -> None:

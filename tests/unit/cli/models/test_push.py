@@ -3,11 +3,12 @@
 import json
 import os
 import socket
+import zipfile
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -16,6 +17,7 @@ from agent.cli.models import push_preparation, push_waiting
 from agent.cli.models.formats import onnx, python_code
 from agent.cli.models.removal_confirmation import ConfirmedChange
 from agent.cli.shared.client import AdminClient
+from agent.drivers.model_files.residency_labels import label_graph
 from agent.features.language.cli import language_format as language
 from agent.features.model_servers.cli import gguf_format as gguf
 from agent.features.pipelines.cli import pipeline_format as pipeline
@@ -78,6 +80,22 @@ def test_a_model_is_uploaded_signed_and_awaited_here_by_default(canned: "CannedS
     assert canned.stamps == [Stamp(1_700_000_000_000, 4), Stamp(1_700_000_000_000, 5)]
     assert "published magika:1 (7 B) for berlin" in found.out
     assert "ready after" in found.out
+
+
+@pytest.mark.parametrize("named", ["out/renamed", "out", "out.zip"])
+def test_a_jobs_result_keeps_its_residency(canned: "CannedSite", atoll: "Atoll", push: Push, founded, tmp_path, named):
+    content = label_graph(Path(__file__).parents[4] / "examples/double.onnx", ("DE", "FR")).open().read()
+    (tmp_path / "out").mkdir()
+    for file in ("m.onnx", "out/renamed", "out/model.onnx"):
+        (tmp_path / file).write_bytes(content)
+    with zipfile.ZipFile(tmp_path / "out.zip", "w", zipfile.ZIP_DEFLATED) as archive:
+        archive.writestr("model.onnx", content)
+    with patch("agent.cli.shared.residency_labels.find_common", return_value=("DE",)):  # the site's part
+        assert "m.onnx may be in DE, FR only" in push("--residency", "DE,US").err
+    assert not canned.bodies
+    found = atoll("model", "push", tmp_path / named, "--name", "magika", "--no-wait", "--config", founded)
+    assert "magika gets the residency DE, FR" in found.err
+    assert canned.bodies[0].residency == ("DE", "FR")
 
 
 def test_a_new_kind_is_published_with_its_mark(

@@ -7,13 +7,16 @@ from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock
 
+import numpy as np
 import pytest
+from safetensors.numpy import load, save
 
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.result_routes import Part
 from agent.daemon.jobs.results import AdminJobResults
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient
+from agent.drivers.model_files.residency_labels import read_graph_label, read_tensors_label
 from agent.drivers.training.processes import Exported, Trainers
 from agent.foundation.errors import AtollError, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, SiteId
@@ -107,6 +110,23 @@ def test_parameters_are_given_as_they_are_and_the_model_is_made(world: World) ->
         assert await world.ask("model") == b"published"
         world.value = ended(last, exported=Digest(b"\7" * 32))  # it was retired
         assert await world.ask("model") == b"onnx of last"
+
+    asyncio.run(run())
+
+
+def test_the_files_carry_the_residency_unless_an_earlier_release_has_submitted_the_job(world: World) -> None:
+    async def run() -> None:
+        tensors, graph = save({"weight": np.ones(2, np.float32)}), b"\x08\x09"
+        world.value = ended(await world.blobs.put_bytes(tensors), exported=await world.blobs.put_bytes(graph))
+        world.job = replace(JOB, residency=("DE",))
+        assert (await world.ask("final"), await world.ask("model")) == (tensors, graph)
+        world.job = replace(world.job, labels_results=True)
+        final, model = [await world.results().result(JOB.id, part) for part in ("final", "model")]
+        checkpoint = await world.results().checkpoint(JOB.id)
+        checkpoint.file.close()
+        assert read_tensors_label(final.open()) == read_tensors_label(checkpoint.content.open()) == ("DE",)
+        assert read_graph_label(model.open().read()) == ("DE",)
+        assert load(final.open().read())["weight"].tolist() == [1, 1]
 
     asyncio.run(run())
 

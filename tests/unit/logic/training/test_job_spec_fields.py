@@ -31,6 +31,7 @@ def test_every_number_is_a_term_but_those_that_pausing_and_cancelling_change() -
         "submitted_ms",
         "publish_if_worse",
         "is_start_altered",
+        "labels_results",
         "ties_once",
     }
     assert idle(JOB.privacy, lambda privacy: replace(JOB, privacy=privacy)) == set()

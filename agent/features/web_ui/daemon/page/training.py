@@ -20,7 +20,7 @@ from agent.daemon.api.data_provenance import itemized
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.jobs.error_texts import without_error_texts
-from agent.daemon.jobs.result_routes import Part, ResultOperations
+from agent.daemon.jobs.result_routes import Part, ResultOperations, send_result
 from agent.features.web_ui.logic.answers import Drafts
 from agent.foundation.errors import NotFound
 from agent.logic.catalog.catalog import Catalog
@@ -61,10 +61,9 @@ def routes(
         job, part = _job(request.query.get("job")), request.match_info["part"]
         if part not in get_args(Part):
             raise NotFound(f"a job's result has no part {part[:80]!r}")
-        path = await results.result(job.id, cast("Part", part))
+        found = await results.result(job.id, cast("Part", part))
         name = f"{job.id}-{part}.{ENDINGS[part]}"
-        headers = {"Content-Type": "application/octet-stream", "Content-Disposition": f'attachment; filename="{name}"'}
-        return web.FileResponse(path, headers=headers)
+        return await send_result(request, found, {"Content-Disposition": f'attachment; filename="{name}"'})
 
     def _job(name: object) -> Job:
         entry = catalog.get(Key("job", str(name)[:160]))

@@ -144,7 +144,10 @@ def test_tensors_that_transformers_renames_are_recognized(tmp_path) -> None:
 def test_the_folder_answers_like_the_model_with_its_adapter(sources, tmp_path, lora) -> None:
     model = trained(built(sources["llama"], **lora))
     wanted = logits(model.float())
-    FineTuned(model, BUNDLE, sources["llama"], ()).write_archive(tmp_path / "tar")
+    fine_tuned = FineTuned(model, BUNDLE, sources["llama"], ())
+    fine_tuned.result_label = ("DE",)
+    fine_tuned.write_archive(tmp_path / "tar")
+    assert (tmp_path / "tar").read_bytes().count(b'"atoll.residency":"DE"') == 2, "in the model and in its adapter"
     unpack_folder(tmp_path / "tar", tmp_path / "out")
     merged = AutoModelForCausalLM.from_pretrained(tmp_path / "out")
     original = AutoModelForCausalLM.from_pretrained(sources["llama"] / "base", dtype=torch.float32)
