@@ -10,6 +10,7 @@ kind are ``kind`` and ``name``: older sites keep it and pass it on as ``UnknownD
 new value in a ``Literal`` needs a new kind, because older sites refuse the document.
 """
 
+import re
 from dataclasses import field, replace
 from typing import Annotated, Literal, Self
 
@@ -98,6 +99,11 @@ class BaseOutline(Struct):
     """False for a model that makes embeddings or reranks."""
 
 
+SMOKE_TEST_FILE = re.compile("file:([0-9a-f]{64})")
+"""A ``ModelVersion.golden`` that is the digest of the blob with its text. It is no JSON, so sites up to 0.6 refuse the
+version, and do not serve it untested."""
+
+
 class ModelVersion(Body):
     """One version of a model and its file."""
 
@@ -114,7 +120,8 @@ class ModelVersion(Body):
     """For display: a file name, or the job and round that produced it."""
     golden: Annotated[str, AtMost(GOLDEN_CHARS_MAX)] = omitted("")
     """JSON: a request of the Open Inference Protocol and its expected ``outputs``. A site where the
-    model answers otherwise does not serve it. Empty: none."""
+    model answers otherwise does not serve it. Empty: none. Every site reads the catalog, so a version with a residency
+    has a ``SMOKE_TEST_FILE``."""
     is_retired: bool = omitted(False)
     """No longer needed: sites that do not serve it may delete its file."""
     published_ms: Counter = omitted(0)
@@ -218,8 +225,20 @@ class ModelVersion(Body):
         return self.upstream.partition("/")[2]
 
     @property
+    def smoke_test_file(self) -> Digest | None:
+        """The blob with its smoke test; None if ``golden`` has the text."""
+        found = SMOKE_TEST_FILE.fullmatch(self.golden)
+        return None if found is None else Digest(bytes.fromhex(found[1]))
+
+    @property
     def blobs(self) -> tuple[Digest, ...]:
-        """Digests of its files, the graph first."""
+        """All that sites store and fetch for it: its ``files``, and that of its smoke test."""
+        test = self.smoke_test_file if self.golden else None
+        return self.files if test is None else (*self.files, test)
+
+    @property
+    def files(self) -> tuple[Digest, ...]:
+        """Digests of the model's own files, the graph first. They never change."""
         if not self.weights:
             return (self.manifest,)
         return (self.manifest, Digest(self.weights), *self.more_files)

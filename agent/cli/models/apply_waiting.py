@@ -116,7 +116,7 @@ def _list_expected(client: AdminClient, deployment: Deployment) -> list[str]:
         note(f"atoll: not waiting for {_named(deployment)} at {names}, which {client.this_site} does not hear")
     (plan,), _ = plan_changes(client, [(deployment,)])
     version = find_body(client, ModelVersion, "model", f"{deployment.model}:{deployment.version}")
-    if plan.older and version is not None and len(version.blobs) > OLDER_MODEL_FILES_MAX:
+    if plan.older and version is not None and len(version.files) > OLDER_MODEL_FILES_MAX:
         names = abridged(plan.older, NAMES_SHOWN_MAX)
         why = f"releases before 0.6 take models of up to {OLDER_MODEL_FILES_MAX} files"
         note(f"atoll: not waiting for {_named(deployment)} at {names}: {why}")

@@ -29,6 +29,7 @@ from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
 from agent.cli.models.rollout import continue_rollouts, note_outcome
+from agent.cli.models.smoke_tests import without_text
 from agent.cli.models.unknown_locations import warn_of_unknown_places
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.caller import Caller, command_caller
@@ -261,7 +262,7 @@ def rollback(args: argparse.Namespace) -> int:
         else:
             print(f"{key.kind} {key.name} is unchanged: it has this content already")
         return 0
-    if isinstance(found, ModelVersion) and isinstance(present, ModelVersion) and found.blobs != present.blobs:
+    if isinstance(found, ModelVersion) and isinstance(present, ModelVersion) and found.files != present.files:
         raise UsageError(
             f"model {args.name} had a different file at that time",
             why="the content of a version never changes",
@@ -552,7 +553,7 @@ def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
     rows = list_all_versions(client)
     known = {(row.name, row.version): blobs_in(row) for row in rows}
     for body in models:
-        if known.get((body.name, body.version), body.blobs) != body.blobs:
+        if known.get((body.name, body.version), body.files) != body.files:
             taken = [version for name, version in known if name == body.name]
             raise content_differs(body.name, body.version, taken)
 
@@ -582,7 +583,7 @@ def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: d
             former = present.get(key)
             if isinstance(former, ModelVersion):
                 found[key] = replace(
-                    body,
+                    without_text(body, former),
                     published_ms=former.published_ms,
                     origin=former.origin,
                     may_fuse=former.may_fuse,
@@ -597,7 +598,7 @@ def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: d
             else:
                 now_ms = now_ms or NextStamp.read(client.get("/1/stamp")).wall_ms
                 here = here or bytes.fromhex(read_status(client).site)
-                found[key] = replace(body, published_ms=now_ms, origin=here)
+                found[key] = replace(without_text(body, None), published_ms=now_ms, origin=here)
     return found
 
 

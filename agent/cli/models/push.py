@@ -228,7 +228,8 @@ def _publish(
     selected = plans.get(options.name, DeploymentPlan(model=options.name, expected=[], losing=[]))
     site_ids = read_site_ids(client)
     too_old = (*options.scope.too_old, *warn_of_older_sites(model.files, selected))
-    upload_files(client, model.files, digests, plan.version.residency)
+    files = (*model.files, *plan.test_files)
+    upload_files(client, files, (*digests, *hash_files(plan.test_files)), plan.version.residency)
     if options.confirm_tensors or not plan.keeps_version:
         if model.can_be_tried and not options.no_check:
             plan.version = _checked(client, plan)

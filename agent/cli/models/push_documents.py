@@ -10,11 +10,15 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.cli.models.formats.model_format import PreparedModel
+from agent.cli.models.model_files import ModelFile
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.rollout import continue_rollouts
+from agent.cli.models.smoke_tests import as_file, name_file
 from agent.cli.shared.catalog_document_submission import find_body, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.model_queries import list_versions
+from agent.cli.shared.reporting import note
+from agent.cli.shared.residency_labels import is_part_of
 from agent.cli.shared.site_queries import read_status
 from agent.cli.shared.text_files import read_text
 from agent.foundation.errors import UsageError
@@ -58,6 +62,8 @@ class PushPlan:
         """The golden question of a version that has no other; empty if its kind has none."""
         self.metadata = ""
         """What the version's trial has reported; empty without one."""
+        self.test_files: list[ModelFile] = []
+        """That of ``golden``, if the version has a residency."""
         rows = list_versions(client, options.name)
         number = _next_version(rows, blobs) if options.version is None else options.version
         known = next((row for row in rows if row.version == number), None)
@@ -150,13 +156,26 @@ class PushPlan:
             former = replace(former, golden=self.default_golden)
         if options.residency is not None:
             former = replace(former, residency=options.residency)
-        if self._golden is not None:
-            if not former.kind.takes_golden:
-                raise UsageError("a model of another server takes no smoke test")
-            former = replace(former, golden=self._golden)
+        former = replace(former, golden=self._choose_golden(former))
         if options.no_deploy and self._old_version is not None:
-            return former
+            is_new_file = self.test_files and former.golden != self._old_version.golden
+            return replace(former, origin=bytes.fromhex(self._here.site)) if is_new_file else former
         return replace(former, is_retired=False, origin=bytes.fromhex(self._here.site))
+
+    def _choose_golden(self, version: ModelVersion) -> str:
+        """``version`` has the smoke test that it keeps or inherits, and its new residency."""
+        if self._golden is None:
+            is_inherited_file = not self.is_known and version.smoke_test_file is not None
+            if not is_inherited_file or is_part_of(self._client, version.residency, self._placed.residency):
+                return version.golden
+            note("atoll: the version does not inherit the smoke test, as its residency is wider; give --golden FILE")
+            return self.default_golden
+        if not version.kind.takes_golden:
+            raise UsageError("a model of another server takes no smoke test")
+        if not (self._golden and version.residency):
+            return self._golden
+        self.test_files = [as_file(self._golden)]
+        return name_file(self._golden)
 
     def _in_waves(self, wanted: Deployment) -> Deployment:
         """With the waves of the deployment that it replaces, if that has any."""
@@ -294,7 +313,7 @@ def _select_sites(
 
 
 def blobs_in(row: ListedVersion) -> tuple[Digest, ...]:
-    """``ModelVersion.blobs`` of a listed version; older agents do not send ``weights``."""
+    """``ModelVersion.files`` of a listed version; older agents do not send ``weights``."""
     given = row.digest, row.weights, *row.more_files
     return tuple(Digest(bytes.fromhex(digest)) for digest in given if digest)
 

@@ -302,7 +302,7 @@ def _require_ours(rows: Sequence[ListedVersion], version: ModelVersion) -> None:
         Refused: somebody has; the bytes that were published first count.
     """
     for row in rows:
-        if row.version == version.version and blobs_in(row) != version.blobs:
+        if row.version == version.version and blobs_in(row) != version.files:
             taken = [row.version for row in rows]
             raise content_differs(version.name, version.version, taken)
 

@@ -163,7 +163,7 @@ class Takeover:
             and not (
                 isinstance(other.body, ModelVersion)
                 and isinstance(body, ModelVersion)
-                and other.body.blobs != body.blobs
+                and other.body.files != body.files
             )
         ]
         return [version, *earlier]

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from agent.daemon.models.smoke_tests import inline_smoke_test
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
@@ -42,6 +43,7 @@ class ModelFiles:
             Corruption, NotFound: the first blob that is not open is damaged or not here.
             AttemptFailed: the packages that its code brings cannot be used here.
         """
+        version = await self.with_smoke_test(version)
         is_bundle = version.kind.needs_approval
         # The packages that code brings reach it as a folder.
         digests = (version.manifest, *version.more_files) if is_bundle else version.blobs
@@ -72,6 +74,10 @@ class ModelFiles:
             hides_accuracy=has_floor,
             is_adapter=version.kind.is_adapter,
         )
+
+    async def with_smoke_test(self, version: ModelVersion) -> ModelVersion:
+        """See ``inline_smoke_test``."""
+        return await inline_smoke_test(self._blobs, version)
 
     async def damaged(self, version: ModelVersion) -> Digest | None:
         """Read all files of the version again; return the first that is damaged or not here."""

@@ -5,6 +5,7 @@ import base64
 import binascii
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import cast
 
 from aiohttp import web
@@ -111,7 +112,7 @@ class AdminPublishing:
                 lacking = {site.name for site in unfit_sites(self._site, version.kind)}
                 plan.expected = sorted({*expected} - lacking)
                 plan.lacking = sorted({*expected} & lacking)
-            if version.bytes > OLDER_BLOB_BYTES_MAX or len(version.blobs) > OLDER_MODEL_FILES_MAX:
+            if version.bytes > OLDER_BLOB_BYTES_MAX or len(version.files) > OLDER_MODEL_FILES_MAX:
                 plan.older = sorted({*plan.expected} & name_sites_with_small_files(self._site))
             rows.append(plan)
         return rows
@@ -236,6 +237,8 @@ class AdminPublishing:
             raise Busy(f"the model cannot be tried at {this_site()}", why=missing, mend=mend)
         if self._waiting >= TRIALS_WAITING_MAX:
             raise Busy("too many models wait to be tried", why=f"the limit is {TRIALS_WAITING_MAX}")
+        if version.smoke_test_file is not None and not self._blobs.is_held(version.smoke_test_file):
+            version = replace(version, golden="")  # it is inherited, and the sites that serve the model have it
         self._waiting += 1
         try:
             async with self._one_at_a_time:

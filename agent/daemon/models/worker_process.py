@@ -155,9 +155,11 @@ class WorkerProcess:
         key = model_key(version.name, version.version)
         with closed_afterwards() as descriptors:
             try:
+                version = await files.with_smoke_test(version)  # first, to tell which file is missing
                 message = await files.open(version, providers, descriptors, judged)
             except (Corruption, NotFound) as error:
-                return BlobDamaged(version.blobs[len(descriptors)], is_missing=isinstance(error, NotFound))
+                unread = version.smoke_test_file or version.files[len(descriptors)]
+                return BlobDamaged(unread, is_missing=isinstance(error, NotFound))
             except AttemptFailed as error:
                 return ModelFailed(key, str(error))
             except (AtollError, OSError) as error:

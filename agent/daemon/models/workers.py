@@ -255,7 +255,7 @@ class Workers:
             return
         if (group := self._dedicated.get(key)) is not None:
             known = group.source.version
-            if (known.blobs, known.kind) == (version.blobs, version.kind):
+            if (known.files, known.kind) == (version.files, version.kind):
                 group.want(effect)
                 return
             self._unload(key)  # other content has won under this name

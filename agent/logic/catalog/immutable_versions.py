@@ -34,7 +34,7 @@ def displaced(known: Body, arrived: Body, *, is_new: bool) -> str:
     """
     if not isinstance(known, ModelVersion) or not isinstance(arrived, ModelVersion):
         return ""
-    if known.blobs == arrived.blobs:
+    if known.files == arrived.files:
         if is_new or not known.published_ms or arrived.published_ms:
             return ""
         return (
@@ -49,7 +49,7 @@ def displaced(known: Body, arrived: Body, *, is_new: bool) -> str:
 
 
 def _shown(version: ModelVersion) -> str:
-    return " with ".join(digest.hex()[:12] for digest in version.blobs)
+    return " with ".join(digest.hex()[:12] for digest in version.files)
 
 
 def next_free(version: str, taken: Collection[str]) -> str:
@@ -76,7 +76,7 @@ def require_same_content(bodies: Iterable[Body], known: Mapping[tuple[str, str],
         if not isinstance(body, ModelVersion):
             continue
         present = known.get((body.name, body.version))
-        if present is not None and present.blobs != body.blobs:
+        if present is not None and present.files != body.files:
             raise content_differs(body.name, body.version, [v for n, v in known if n == body.name])
         if present is not None and present.base and body.base not in ("", present.base):  # 0.5 drops the field
             raise Refused(

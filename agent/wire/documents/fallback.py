@@ -54,4 +54,4 @@ def name_fallback(requested: str) -> str:
 
 def identify_weights(version: ModelVersion) -> bytes:
     """Return a hash that two models share if they have the same files, or the same name at their upstreams."""
-    return hashlib.sha256(version.name_at_upstream.encode() or b"".join(version.blobs)).digest()[:8]
+    return hashlib.sha256(version.name_at_upstream.encode() or b"".join(version.files)).digest()[:8]

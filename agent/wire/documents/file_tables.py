@@ -17,6 +17,7 @@ from agent.wire.catalog_documents import (
     PATIENCE_S,
     PRIORITY_MAX,
     RESTART_P99_RATIO_MAX,
+    SMOKE_TEST_FILE,
     WAIT_S_MAX,
 )
 from agent.wire.limits import BLOB_BYTES_MAX, GOLDEN_CHARS_MAX, MEMBERS_MAX, MODEL_FILES_MAX, UPSTREAM_CHARS_MAX
@@ -59,6 +60,11 @@ def golden_question(value: object) -> str | None:
     return 'must be {"inputs": [...], "outputs": [...]}, tensors as in a request and its response'
 
 
+def golden_or_file(value: object) -> str | None:
+    """Checks a golden question, or that it names its file."""
+    return None if SMOKE_TEST_FILE.fullmatch(str(value)) else golden_question(value)
+
+
 def ascending(value: object) -> str | None:
     """Checks that numbers are strictly ascending."""
     assert isinstance(value, tuple)
@@ -92,7 +98,7 @@ class ModelTable(Struct):
     format: Literal["onnx"] = "onnx"
     residency: Places = ()
     source: Annotated[str, LengthLimit(256)] = ""
-    golden: Annotated[str, golden_question] = ""
+    golden: Annotated[str, golden_or_file] = ""
     is_retired: bool = False
     weights: Annotated[str, IS_DIGEST_OR_EMPTY] = ""
     is_code: bool = False

@@ -82,7 +82,7 @@ def _examples(*patterns: str) -> tuple[str, ...]:
 
 def capability_for_version(version: bodies.ModelVersion) -> Capability:
     """What a site needs to read the model version."""
-    return Capability.STREAMS_BLOBS if len(version.blobs) > OLDER_MODEL_FILES_MAX else Capability.BASE
+    return Capability.STREAMS_BLOBS if len(version.files) > OLDER_MODEL_FILES_MAX else Capability.BASE
 
 
 def capability_for_job(job: Job) -> Capability:

@@ -3,6 +3,7 @@
 import http.client
 import io
 import json
+import re
 import threading
 import urllib.request
 from collections.abc import Iterator
@@ -111,6 +112,20 @@ def test_sites_that_would_lose_a_model_are_named_whatever_takes_it_away(sites: l
     back = berlin.cli("rollback", "deployment", "d")
     assert "note: paris would lose d" in back.stderr, "told, and done: it must work in a script"
     assert "paris is in FR" in push(berlin, model, "e", "1", "--sites", "paris", "--residency", "DE").stderr
+
+
+def test_a_smoke_test_stays_within_the_residency(sites: list[Daemon], tmp_path: Path) -> None:
+    berlin, paris = sites
+    outputs = [{"name": "y", "shape": [1], "datatype": "FP32", "data": [4711.0]}]
+    (test := tmp_path / "test.json").write_text(json.dumps({**QUESTION, "outputs": outputs}))
+    push(berlin, times_model(tmp_path / "1.onnx", 4711), "scan", "1", "--residency", "DE", "--golden", str(test))
+    document = wait_for(lambda: paris.cli("get", "model", "scan:1", ok=False).stdout, 30, "paris knows it", sites)
+    assert '"outputs' not in document
+    (digest,) = re.findall("file:([0-9a-f]{64})", document)
+    assert [(site.state_dir / "blobs/data" / digest).exists() for site in sites] == [True, False]
+    refused = push(berlin, times_model(tmp_path / "2.onnx", 4811), "scan", "2", "--no-check", ok=False)
+    assert "fails its smoke test (golden question): output 'y' differs" in refused.stderr
+    berlin.cli("model", "deploy", "scan:1")
 
 
 def test_a_file_that_the_disk_damages_is_mended_while_the_site_runs(sites: list[Daemon], tmp_path: Path) -> None:

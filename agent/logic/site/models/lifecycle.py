@@ -194,7 +194,7 @@ class SiteModels:
         self._asked_for &= wanted.keys()
         for key, version in wanted.items():
             known = self.items.get(key)
-            if known is not None and known.version.blobs == version.blobs:
+            if known is not None and known.version.files == version.files:
                 known.version = version
                 continue
             if known is not None and known.is_at_worker:
@@ -445,7 +445,7 @@ class SiteModels:
     def needed(self, version: ModelVersion) -> tuple[Digest, ...]:
         """The files that this site needs; the packages of a code model are left out if they are installed here."""
         if version.kind.needs_approval and not self.permission.needs_wheels(version.manifest):
-            return (version.manifest, *version.more_files)
+            return tuple(digest for digest in version.blobs if digest != version.weights)
         return version.blobs
 
     def fetch_failed(self, digest: Digest, reason: str, now: float) -> bool:

@@ -556,3 +556,34 @@ def test_a_label_that_excludes_the_named_site_is_named_before_the_loss(canned, p
     found = push("--residency", "DE", "--sites", "lyon")
     assert found.code == 1
     assert "lyon is in FR, outside the residency DE; berlin would lose magika" in found.err
+
+
+SMOKE_TEST = '{"inputs": [{"name": "Erika Mustermann"}], "outputs": []}'
+
+
+def test_the_catalog_has_only_the_digest_of_a_smoke_test_with_a_residency(canned, push, atoll, founded, tmp_path):
+    (file := tmp_path / "test.json").write_text(SMOKE_TEST)
+    assert push("--golden", file, "--residency", "DE", "--no-wait").code == 0
+    version, deployment = canned.bodies
+    assert canned.blob == SMOKE_TEST.encode()
+    assert version.blobs == (version.manifest, digest_of(encode(build([canned.blob]))))
+    assert "Erika" not in str(version)
+
+    canned.known, canned.bodies = [version, deployment], []
+    entry = (
+        f'[model."magika:1"]\ndigest = "{version.manifest.hex()}"\nbytes = 7\nsource = "m.onnx"\nresidency = ["DE"]\n'
+    )
+    for golden, code in ((version.golden, 0), (SMOKE_TEST, 0), (SMOKE_TEST.replace("Erika", "Max"), 1)):
+        (file := tmp_path / "catalog.toml").write_text(f"{entry}golden = '{golden}'")
+        found = atoll("apply", file, "--config", founded)
+        assert (found.code, canned.bodies) == (code, []), found.err
+    assert "has a residency, and a new smoke test" in found.err
+
+
+@pytest.mark.parametrize(("options", "is_inherited"), [((), True), (("--residency", "DE,US"), False)])
+def test_a_smoke_test_is_not_inherited_beyond_its_residency(canned, push, options, is_inherited):
+    former = known(canned, golden="file:" + "ab" * 32)
+    canned.known.append(Deployment("magika", "1", ("berlin",)))
+    with patch("agent.cli.shared.residency_labels.find_common", return_value=("DE",)):
+        assert push("--version", "2", "--no-wait", *options).code == 0
+    assert canned.bodies[0].golden == former.golden * is_inherited

@@ -126,6 +126,16 @@ def test_a_copy_goes_to_the_jurisdiction_of_a_serving_site_that_is_off(world):
     assert holders(world) == [first, beside]
 
 
+def test_the_file_of_a_smoke_test_goes_where_the_model_goes(world):
+    first, server, abroad = world.fleet("DE", "DE", "FR")
+    version = replace(model(residency=("DE",)), golden="file:" + "ab" * 32)
+    push(world, version, sites=())
+    assert holders(world, version) == [first, server]
+    assert server.site.labels[version.smoke_test_file] == ("DE",)
+    assert not abroad.site.held
+    assert not any(world.submit(first, replace(version, golden=""))), "a version's test may change"
+
+
 def test_a_metered_site_is_not_asked_for_a_spare_copy(world):
     world.add()
     join(world, swim_settings=Settings.metered())
