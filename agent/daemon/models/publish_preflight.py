@@ -23,7 +23,7 @@ from agent.drivers.mesh.client import MeshClient
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.valid_name_patterns import MODEL
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX
-from agent.logic.catalog.deployment_impact import Holder, list_label_conflicts, list_shared_files, lose
+from agent.logic.catalog.deployment_impact import Holder, list_label_conflicts, lose, warn_of_shared_files
 from agent.logic.catalog.deployment_site_matching import lacking_packages, place_of, selects
 from agent.logic.routing.policy_residency_labels import PolicyLabel, forwarded_label
 from agent.logic.site.models.trained_versions import newest
@@ -57,6 +57,10 @@ TRIALS_WAITING_MAX = 8
 """Trials run one at a time; each waiting one holds a connection."""
 
 
+Versions = Mapping[str, Mapping[str, ModelVersion]]
+"""By model and version."""
+
+
 class AdminPublishing:
     """Shows an admin where a new model will be served, and whether this site can run it."""
 
@@ -69,7 +73,7 @@ class AdminPublishing:
     # --- where it is served ----------------------------------------------------------------------
     def placed(self, model: str) -> PresentDeployment:
         """How the model is deployed now."""
-        present = self._present(model)
+        present = self._present(model, self._read_versions())
         deployment, version = present or (None, None)
         return PresentDeployment(
             has_llama_server=LLAMA_SERVER.name in self._site.versions.abilities.engines,
@@ -80,20 +84,20 @@ class AdminPublishing:
 
     def plan(self, bodies: Sequence[Body]) -> list[DeploymentPlan]:
         """What each deployment among ``bodies`` would change if it were signed."""
-        published = self._site.versions.all_versions()
+        published = self._read_versions()
         given = {(b.name, b.version): b for b in bodies if isinstance(b, ModelVersion)}
         rows = []
-        for body in (*bodies, *self._named_by_others(bodies)):
+        for body in (*bodies, *self._named_by_others(bodies, published)):
             if not isinstance(body, Deployment):
                 continue
-            deployed = body.model, body.version
-            if (version := given.get(deployed) or published.get(deployed)) is None:
+            version = given.get((body.model, body.version)) or published.get(body.model, {}).get(body.version)
+            if version is None:
                 continue
-            present = self._present(body.model)
+            present = self._present(body.model, published)
             before = None
             if present is not None and present[0].is_active and present[1] is not None:
                 before = present[0], present[1]
-            holders = self._holders(body.model, "" if before is None else before[0].version)
+            holders = self._holders(body.model, "" if before is None else before[0].version, published)
             groups = self._site.identities.groups
             expected = [
                 holder.place.name
@@ -102,9 +106,9 @@ class AdminPublishing:
             ]
             losing = lose(before, (body, version), holders, groups)
             if version.base:
-                expected = [*self._name_sites_with_base(version.base).intersection(expected)]
+                expected = [*self._name_sites_with_base(version.base, published).intersection(expected)]
             if before is not None and before[1].base:  # its deployment selects sites that never had it
-                losing = sorted(self._name_sites_with_base(before[1].base).intersection(losing))
+                losing = sorted(self._name_sites_with_base(before[1].base, published).intersection(losing))
             plan = DeploymentPlan(model=body.model, expected=sorted(expected), losing=losing)
             if conflicts := list_label_conflicts(body, version, holders, groups):
                 plan.conflicts = conflicts
@@ -121,8 +125,7 @@ class AdminPublishing:
         """Name the versions that share a file with one among ``bodies`` under another residency label."""
         given = {(body.name, body.version): body for body in bodies if isinstance(body, ModelVersion)}
         versions, groups = (self._site.versions.all_versions() | given).values(), self._site.identities.groups
-        found = (text for version in given.values() for text in list_shared_files(version, versions, groups))
-        return list(dict.fromkeys(found))
+        return warn_of_shared_files(given.values(), versions, groups)
 
     async def affected_holdings(self, bodies: Sequence[Body], plans: Sequence[DeploymentPlan]) -> list[AffectedHolding]:
         """The work at sites that would lack its model; see ``DeployImpact``."""
@@ -132,46 +135,53 @@ class AdminPublishing:
         rows = await DeployImpact(self._site, bodies, plans).rows(self._holdings)
         return rows + list_affected_adapters(self._site, bodies, plans)
 
-    def _named_by_others(self, bodies: Sequence[Body]) -> list[Deployment]:
+    def _read_versions(self) -> Versions:
+        """This takes as long as the catalog is large, so it is done once for all of a request's deployments."""
+        found: dict[str, dict[str, ModelVersion]] = {}
+        for (name, number), version in self._site.versions.all_versions().items():
+            found.setdefault(name, {})[number] = version
+        return found
+
+    def _named_by_others(self, bodies: Sequence[Body], versions: Versions) -> list[Deployment]:
         """Current deployments that are not in ``bodies`` but name a model version that is."""
         given = {body.model for body in bodies if isinstance(body, Deployment)}
         found = []
         for body in bodies:
             if isinstance(body, ModelVersion) and body.name not in given:
-                present = self._present(body.name)
+                present = self._present(body.name, versions)
                 if present and present[0].is_active and present[0].version == body.version:
                     found.append(present[0])
         return found
 
-    def _present(self, model: str) -> tuple[Deployment, ModelVersion | None] | None:
+    def _present(self, model: str, versions: Versions) -> tuple[Deployment, ModelVersion | None] | None:
         """The current deployment: an admin's, else that of the newest job that published the model."""
         entry = self._site.catalog.get(Key("deployment", model))
         if entry is not None and isinstance(entry.body, Deployment):
             body = entry.body
-            return body, self._site.versions.all_versions().get((model, body.version))
+            return body, versions.get(model, {}).get(body.version)
         for version, sites in newest(self._site.versions.published()):
             if version.name == model:
                 return Deployment(model, version.version, sites), version
         return None
 
-    def _name_sites_with_base(self, base: str) -> set[str]:
+    def _name_sites_with_base(self, base: str, versions: Versions) -> set[str]:
         """Return the sites that serve an adapter's base model in any version, or are certain to get it."""
         name = base.partition(":")[0]
-        deployment, version = self._present(name) or (None, None)
+        deployment, version = self._present(name, versions) or (None, None)
         if deployment is None or version is None or not deployment.is_active:
             return set()
-        holders, groups = self._holders(name, version.version), self._site.identities.groups
+        holders, groups = self._holders(name, version.version, versions), self._site.identities.groups
         names = {holder.place.name for holder in holders if holder.serves}
         if not (deployment.replicas or deployment.asks_for_hardware):
             places = (holder.place for holder in holders if not holder.refuses)
             names |= {place.name for place in places if selects(deployment, version.residency, place, groups)}
-        bound = self._site.versions.all_versions().get((name, base.partition(":")[2]), version)
+        bound = versions.get(name, {}).get(base.partition(":")[2], version)
         return names - {site.name for site in unfit_sites(self._site, bound.kind)} if bound.kind.engine else set()
 
-    def _holders(self, model: str, version: str) -> list[Holder]:
+    def _holders(self, model: str, version: str, versions: Versions) -> list[Holder]:
         """Every site and whether it serves the model; ``version`` is the one deployed now."""
         site = self._site
-        keys = {model_key(*known) for known in site.versions.all_versions() if known[0] == model}
+        keys = {model_key(model, number) for number in versions.get(model, ())}
         key = model_key(model, version)
         items = site.site_models.items
         found = [
@@ -180,7 +190,7 @@ class AdminPublishing:
                 place_of(site.identity.claims),
                 site.swim.record.capacity,
                 True,
-                any(k in keys and item.stage == "ready" for k, item in items.items()),
+                any(known in items and items[known].stage == "ready" for known in keys),
                 (key in items and items[key].stage == "refused")
                 or site.site_blobs.overrides.is_unloaded(model, version),
                 site.site_blobs.index.is_spared(site.swim.record),

@@ -18,7 +18,7 @@ from agent.daemon.core.wave_report import check_hold, own_progress, report_check
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.check_result import CheckResult
 from agent.foundation.fleet_answers import Unanswered
-from agent.logic.catalog.rollout import GONE_BACK, RolloutPeer, has_ended_elsewhere, rollout_id
+from agent.logic.catalog.rollout import GONE_BACK, RolloutPeer, has_ended_elsewhere, is_rollout, rollout_id
 from agent.logic.catalog.rollout_checks import NO_COUNTS, RequestCounts
 from agent.logic.catalog.rollout_conditions import NO_CONDITIONS
 from agent.logic.site.site import Site
@@ -48,8 +48,11 @@ class AdminRollouts:
 
     def rollouts(self, model: str) -> list[ModelRollout]:
         """Rollouts in progress or ended; an empty ``model`` matches all."""
-        running = self._site.site_blobs.rollouts.running()
-        return [self._row(deployment) for deployment in running if model in ("", deployment.model)]
+        rollouts = self._site.site_blobs.rollouts
+        if not model:
+            return [self._row(deployment) for deployment in rollouts.running()]
+        deployment = rollouts.deployed.deployment(model)  # ``atoll apply`` asks for each of its entries
+        return [self._row(deployment)] if deployment is not None and is_rollout(deployment) else []
 
     async def reasons(self, _arguments: Mapping[str, object], _by: str) -> dict[str, str]:
         """Tell another site why this one cannot try each ``MODEL:VERSION``."""
@@ -147,10 +150,9 @@ class AdminRollouts:
     def add_stopped(self, rows: list[ModelRollout]) -> None:
         """Add to each rollout's ``unanswered`` the stopped sites, which its waves leave out."""
         rollouts = self._site.site_blobs.rollouts
-        deployments = {deployment.model: deployment for deployment in rollouts.running()}
         for row in rows:
-            stopped = rollouts.list_stopped(deployments[row.model])
-            if stopped:
+            deployment = rollouts.deployed.deployment(row.model)
+            if deployment is not None and (stopped := rollouts.list_stopped(deployment)):
                 row.unanswered = [*row.unanswered, Unanswered(reason="silent", why="it was stopped", sites=stopped)]
 
     def routes(self, questions: SiteQuestions | None = None) -> list[web.RouteDef]:

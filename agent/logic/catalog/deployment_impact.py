@@ -82,6 +82,22 @@ def list_label_conflicts(
     return (undefined or sorted(excluded))[:CAUSES_MAX]
 
 
+def warn_of_shared_files(
+    given: Iterable[ModelVersion], versions: Iterable[ModelVersion], groups: Sequence[Group]
+) -> list[str]:
+    """Return ``list_shared_files`` of each given version, without comparing each with all."""
+    users: dict[bytes, dict[tuple[str, ...], list[ModelVersion]]] = {}
+    for version in versions:
+        for digest in () if version.is_retired else version.blobs:
+            users.setdefault(digest, {}).setdefault(version.residency, []).append(version)
+    warnings = []
+    for version in given:
+        alike = (same[:CAUSES_MAX] for digest in version.blobs for same in users.get(digest, {}).values())
+        others = {(other.name, other.version): other for same in alike for other in same}
+        warnings += list_shared_files(version, others.values(), groups)
+    return list(dict.fromkeys(warnings))
+
+
 def list_shared_files(version: ModelVersion, others: Iterable[ModelVersion], groups: Sequence[Group]) -> list[str]:
     """Warn of each version that shares a file with ``version`` under another label.
 

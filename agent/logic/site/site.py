@@ -131,6 +131,7 @@ from agent.wire.documents.publisher import KeyClaim, Publisher
 from agent.wire.engines import announce_engines
 from agent.wire.erasure_messages import ErasureOrdered, ErasureRecords, OrdersRequest, SecretsRequest
 from agent.wire.limit_messages import BalancesRequest, LimitReports, ReportsRequest
+from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX
 from agent.wire.membership_records import Address, CertificateChain, Endpoint, Feature, SiteRecord
 from agent.wire.mesh_calls import (
     Call,
@@ -449,8 +450,8 @@ class Site:
                 self._job_effects(self.site_jobs.blob(event, now), now)
             case JobEventReceived(job_id, job_event):
                 self._job_effects(self.site_jobs.step(job_id, job_event, now), now)
-            case ModelReady(key) | ModelFailed(key, is_crash=False) if self.site_models.is_adapter(key):
-                self.site_blobs.adapter_changed(event, now)
+            case ModelReady() | ModelFailed() if self.site_blobs.is_batched(event):
+                self.site_blobs.take_in_batch(event, now)
             case ModelReady(key, providers, metadata, service_us):
                 self._outbox += self.site_models.ready(key, providers, metadata, service_us)
                 self.site_blobs.runs_on(event, self.settings, now)
@@ -856,7 +857,10 @@ class Site:
                 self._members.step(
                     swim_events.CatalogGrew(tuple(changed_document for changed_document, _ in changed)), now
                 )
-                self.site_blobs.update_models(now)
+                if len(documents) < DOCUMENTS_PER_REQUEST_MAX or not is_submitted:
+                    self.site_blobs.update_models(now)
+                else:
+                    self.site_blobs.update_after_documents(now)
         return errors
 
     def _signers_changed(self, kinds: frozenset[type[Body]], now: float) -> None:

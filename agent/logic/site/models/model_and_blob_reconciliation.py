@@ -80,9 +80,11 @@ CANCELLED_BYTES_MIN = 1 << 20
 """A smaller download may finish although it is needless: that takes seconds even over a satellite."""
 LOOK_INTERVAL_S = 1.0
 """Least time between two placements: many members change at once when a cluster is in trouble."""
-ADAPTERS_PER_S = 4000
-"""News of an adapter waits for further ones, the longer the more models a site has. Placing one takes some 25
+BATCHED_PER_S = 4000
+"""News that come in batches wait for further ones, the longer the more models a site has. Placing one takes some 25
 microseconds, so that never uses more than a tenth of the event loop."""
+UNBATCHED_MAX = 100
+"""A site with more models announces those that become ready in batches, as each announcement lists them all."""
 
 
 def _either(one: tuple[str, ...], other: tuple[str, ...]) -> tuple[str, ...]:
@@ -237,7 +239,7 @@ class SiteBlobs:
         self._handover_keys: set[bytes] = set()
         self._update_at, self._updated_at = NEVER, -math.inf
         self._rollouts_at = NEVER
-        self._adapters_at = NEVER
+        self._batch_at = self._documents_end_at = NEVER
         self._holder_changes = 0
 
     def _use_placement(self, placement: ScalingMachine) -> None:
@@ -248,7 +250,7 @@ class SiteBlobs:
     def update_models(self, now: float) -> None:
         """Work out which models to serve here, and fetch, load or unload accordingly."""
         self._update_at, self._updated_at = NEVER, now
-        self._adapters_at = NEVER
+        self._batch_at = self._documents_end_at = NEVER
         self.rollouts.deployed.refresh()
         self.placement.read_catalog(now)
         if self._check_rollouts(now):
@@ -294,6 +296,10 @@ class SiteBlobs:
         running -= {digest for version in wanted for digest in version.blobs}
         jobs = self._site_jobs.machines.values()
         self.search.cancel(digest for digest in sorted(running) if not any(machine.needs(digest) for machine in jobs))
+
+    def update_after_documents(self, now: float) -> None:
+        """Call ``update_models`` once the parts of a large file have ceased to come."""
+        self._documents_end_at = now + LOOK_INTERVAL_S
 
     def schedule_update(self, now: float) -> None:
         """Call ``update_models`` within ``LOOK_INTERVAL_S``, once for all changes until then."""
@@ -365,7 +371,7 @@ class SiteBlobs:
 
     def _placement_at(self) -> float:
         lingers_until = max(min(self.versions.wake_at(), self._switches.wake_at()), self._updated_at + LOOK_INTERVAL_S)
-        return min(self._update_at, self._adapters_at, lingers_until)
+        return min(self._update_at, self._batch_at, self._documents_end_at, lingers_until)
 
     def serving_changed(self, now: float) -> None:
         """Announce which models are ready and which are refused here, and how far its rollouts are."""
@@ -378,8 +384,21 @@ class SiteBlobs:
         self._update_record(LocalChanged(serving=self._serving(), trials=self.rollouts.trials()), now)
         self._emit(GatewayChanged())
 
-    def adapter_changed(self, event: ModelReady | ModelFailed, now: float) -> None:
-        """Take a worker's word on an adapter. Thousands may come at once, so what follows is done for all together."""
+    def is_batched(self, event: ModelReady | ModelFailed) -> bool:
+        """Whether a worker's word is for ``take_in_batch``."""
+        if isinstance(event, ModelFailed) and event.is_crash:
+            return False
+        if self.site_models.is_adapter(event.key):
+            return True
+        items = self.site_models.items
+        # A model on a GPU changes the site's capacity, and one that waits may need another's room.
+        is_plain = (
+            event.device in (Device.CPU, Device.UNKNOWN) if isinstance(event, ModelReady) else not event.is_temporary
+        )
+        return is_plain and len(items) > UNBATCHED_MAX and event.key in items
+
+    def take_in_batch(self, event: ModelReady | ModelFailed, now: float) -> None:
+        """Take a worker's word on a model. Thousands may come at once, so what follows is done for all together."""
         effects: list[SiteEffect] = []
         if isinstance(event, ModelReady):
             effects = self.site_models.ready(event.key, event.providers, event.metadata, event.service_us)
@@ -391,7 +410,7 @@ class SiteBlobs:
             effects = self.site_models.failed(event.key, event.reason, is_crash=False)
         for effect in effects:
             self._emit(effect)
-        self._adapters_at = min(self._adapters_at, now + len(self.site_models.items) / ADAPTERS_PER_S)
+        self._batch_at = min(self._batch_at, now + len(self.site_models.items) / BATCHED_PER_S)
 
     def runs_on(self, event: ModelReady, site: SiteCapabilities, now: float) -> None:
         """Note what computes a model. If models fall back and none uses the GPU, the site has its CPU's capacity.

@@ -3,7 +3,13 @@
 from dataclasses import replace
 
 from agent.foundation.ids import Digest, SiteId
-from agent.logic.catalog.deployment_impact import Holder, list_label_conflicts, list_shared_files, lose
+from agent.logic.catalog.deployment_impact import (
+    Holder,
+    list_label_conflicts,
+    list_shared_files,
+    lose,
+    warn_of_shared_files,
+)
 from agent.logic.catalog.deployment_site_matching import SiteProperties
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.residency_matching import Group
@@ -70,3 +76,5 @@ def test_a_shared_file_is_reported_whichever_version_has_the_wider_label():
     assert list_shared_files(european, [german], EU) == [text]
     harmless = [version("3", ("de",)), replace(version("4"), is_retired=True), replace(version("5"), manifest=b"x")]
     assert list_shared_files(german, harmless, EU) == []
+    twins = [replace(german, name=f"twin-{number}") for number in range(20)]
+    assert warn_of_shared_files([german], [*twins, *harmless, european], EU) == [text]
