@@ -24,10 +24,12 @@ from agent.drivers.datasets.sharding.shard_cutting import ShardCutter
 from agent.drivers.datasets.sharding.source_files import SourceFile, Sources
 from agent.foundation.errors import AtollError, Busy, OutsideResidency, UsageError
 from agent.foundation.ids import SiteId
+from agent.logic.bundles.column_kinds import DIGITS, NUMBERS, caveat_warnings
 from agent.logic.datasets.index import SHARD_BYTES_MAX, DatasetIndex, encode_index
 from agent.logic.distribution.manifest import digest_of_data
 from agent.wire.answers.catalog import NextStamp
 from agent.wire.catalog_documents import SHARED_PREFIX
+from agent.wire.data_report import ColumnInfo
 from agent.wire.documents.shared_dataset import DATASET, DATASET_CHARS_MAX, SharedDataset, find_current, name_document
 
 NAMES_SHOWN_MAX: Final = 3
@@ -161,8 +163,10 @@ def _upload(cutter: ShardCutter, upload: ShardUpload) -> DatasetIndex:
         note(clean(f"atoll: {text}"))
     if len(cutter.notes) > NAMES_SHOWN_MAX:
         note(f"atoll: and {len(cutter.notes) - NAMES_SHOWN_MAX:,} more like these")
-    for warning in cutter.warn_of_rounding():
-        note(clean(f"atoll: WARNING: {warning}"))
+    for text in caveat_warnings(
+        ColumnInfo(column.name, NUMBERS, DIGITS) for column in index.columns if column.needs_type
+    ):
+        note(clean(f"atoll: {text}"))
     return index
 
 

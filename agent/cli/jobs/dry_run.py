@@ -169,8 +169,7 @@ def _shared_dataset(spec: JobSpec, args: argparse.Namespace) -> Iterator[DryRunD
     if flag := next((name for name in ("query", "decimal", "dates") if getattr(args, name)), ""):
         raise UsageError(f"--{flag} is not for a shared dataset", mend="leave it out")
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
-        typed = (*spec.types, *spec.classes)
-        yield DryRunDataset(args.data, replace(options, holdout=args.holdout), Path(scratch), typed)
+        yield DryRunDataset(args.data, replace(options, holdout=args.holdout), Path(scratch))
 
 
 def _find_served_base(args: argparse.Namespace, spec: JobSpec, file: Path) -> ModelVersion | None:

@@ -1,7 +1,7 @@
 """Cuts the data of ``atoll job try`` into shards, as ``atoll dataset push`` would."""
 
 import sys
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -16,8 +16,8 @@ from agent.wire.catalog_documents import Job
 class DryRunDataset:
     """A shared dataset in a temporary folder, which takes the place of the simulated sites' caches."""
 
-    def __init__(self, data: Path, options: ShardingOptions, folder: Path, typed: Iterable[str]) -> None:
-        """Write the shards into ``folder``. ``typed``: the columns that the job names in ``types`` or ``classes``.
+    def __init__(self, data: Path, options: ShardingOptions, folder: Path) -> None:
+        """Write the shards into ``folder``.
 
         Raises:
             UsageError: the data could not be pushed either, or the disk is full.
@@ -26,8 +26,6 @@ class DryRunDataset:
         self.contents = cutter.cut(self._store)
         for note in cutter.notes:
             print(f"atoll: {note}", file=sys.stderr)
-        for warning in cutter.warn_of_rounding(typed):
-            print(f"atoll: WARNING: {warning}", file=sys.stderr)
 
     def _store(self, digest: Digest, content: bytes) -> None:
         try:

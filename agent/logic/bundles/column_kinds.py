@@ -26,15 +26,18 @@ DIGITS, FRACTIONS, TIMES, CODES = "digits", "fractions", "times", "codes"
 SERIAL_DATES, SPELLINGS, OTHER_FILES = "serial dates", "spellings", "other files"
 DAMAGED_FILES: Final = "damaged files"
 THOUSANDS: Final = "thousands"
-ROUNDED: Final = "rounded"
-"""Found by the push of a shared dataset, which cannot compare all values as it must for ``DIGITS``."""
-_INTEGER_TYPES: Final = '"int64", or "text"; "float64" if it has empty cells'
+FLOAT32_EXACT_MAX: Final = 1 << 24
+"""float32 holds all integers up to this one."""
+TYPE_NEEDED: Final = "TypeNeeded"
+"""``CodeFault.kind`` if a job reads a column whose type it has to name."""
 _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
-    DIGITS: ("different whole numbers become equal, because they have too many digits", _INTEGER_TYPES),
-    ROUNDED: ("whole numbers are rounded, because float32 keeps only seven digits", _INTEGER_TYPES),
-    FRACTIONS: ("different numbers become equal, because float32 keeps only seven digits", '"float64"'),
-    TIMES: ("different times become equal, because float32 has steps of three minutes", '"date"'),
-    CODES: ("cells that differ only in zeros, as codes do, become one number", '"text"'),
+    DIGITS: (
+        "its numbers have too many digits to stay exact",
+        '"int64", or "text"; "float64" if it has fractions or empty cells',
+    ),
+    FRACTIONS: ("different numbers become equal, because float32 keeps only seven digits", '"float64", or "float32"'),
+    TIMES: ("its times of day do not stay exact, because float32 has steps of three minutes", '"date", or "float32"'),
+    CODES: ("cells that differ only in zeros, as codes do, become one number", '"text", or "float32"'),
     SERIAL_DATES: ("its numbers may be Excel's serial dates, which count from 1900", '"excel_date", or "float32"'),
     SPELLINGS: ("cells that differ only in zeros become one class; if they mean two, list both in classes", ""),
     THOUSANDS: (
@@ -77,10 +80,21 @@ def caveat_warnings(columns: Iterable[ColumnInfo]) -> Iterator[str]:
         if column.caveat in _CAVEATS:
             names.setdefault(column.caveat, []).append(column.name)
     for caveat, found in names.items():
-        what, types = _CAVEATS[caveat]
-        first, _, other = types.partition(", or ")
-        remedy = f"; set types = {{ {toml_key(found[0])} = {first} }} in the job file" if types else ""
-        yield f"{listed_columns(found)}: {what}{remedy}{f' (or {other})' if other else ''}"
+        what, remedy = explain_caveat(caveat, found[0])
+        yield f"{listed_columns(found)}: {what}{f'; {remedy}' if remedy else ''}"
+
+
+def explain_caveat(caveat: str, column: str) -> tuple[str, str]:
+    """Return what a caveat means, and the entry of ``types`` that settles it; that is empty if there is none."""
+    what, types = _CAVEATS[caveat]
+    first, _, other = types.partition(", or ")
+    return what, types and f"set types = {{ {toml_key(column)} = {first} }} in the job file (or {other})"
+
+
+def describe_needed_type(column: str) -> str:
+    """Return what other sites hear of ``TYPE_NEEDED``; ``column`` is empty if they may not know its name."""
+    named = f"column {column!r:.60}" if column else "a column that the code reads"
+    return f"{named} would be rounded or misread: name its type under types in the job file; atoll job try says which"
 
 
 def unused_rows_warning(report: DataReport) -> str:

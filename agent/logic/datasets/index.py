@@ -50,6 +50,8 @@ class DatasetColumn(Struct):
     kind: ColumnKind
     has_gaps: bool = omitted(False)
     """It is a column of numbers, and some rows have none."""
+    needs_type: bool = omitted(False)
+    """float32 would round one of its numbers beyond 2**24, so a job that reads it has to name its type."""
 
 
 class DatasetIndex(Struct):

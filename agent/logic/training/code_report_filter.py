@@ -11,6 +11,7 @@ from typing import Final
 
 from agent.logic.bundles.code_bundle import CodeBundle, Words
 from agent.logic.bundles.code_failure_location import CodeFault
+from agent.logic.bundles.column_kinds import TYPE_NEEDED, describe_needed_type
 from agent.logic.training.trainer_messages import AttemptFailed, Metrics
 
 METRICS_MAX: Final = 8
@@ -283,6 +284,8 @@ def summary_for_others(error: AttemptFailed, bundle: CodeBundle, words: Words) -
     if error.summary == MISSING_IN_COLUMN:
         is_named = error.fault.name in words.casefold()
         return describe_missing_values(error.fault.name) if is_named else MISSING_IN_COLUMN
+    if error.fault.kind == TYPE_NEEDED:
+        return describe_needed_type(error.fault.name if error.fault.name in words.casefold() else "")
     return _describe_fault(error.fault, bundle, words)
 
 

@@ -1,14 +1,21 @@
-"""Finds columns that lose something as numbers: different cells become equal, or dates are taken for amounts."""
+"""Finds columns that lose something as numbers: cells are rounded or become equal, or dates are taken for amounts.
+
+A column's type never depends on its cells, because it must be the same at all sites and in the published model. So a
+job that reads such a column is refused until it names the type.
+"""
 
 import re
 from collections.abc import Sequence
-from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from agent.logic.bundles.cell_values import END
+from agent.logic.bundles.code_failure_location import CodeFault
+from agent.logic.bundles.column_kinds import FLOAT32_EXACT_MAX, TYPE_NEEDED, describe_needed_type, explain_caveat
+from agent.wire.data_report import NAME_CHARS_MAX
 from agent.workers.data.column_buffer import Part
+from agent.workers.data.column_table import ColumnUnclear
 
 GAP_MIN, GAP_SHARE_MIN = 0.009, 1e-4
 """Fractions count as merged if they were a cent apart, or this share of their column's standard deviation. Among many
@@ -31,25 +38,31 @@ RECENT_SERIALS_MIN = 4
 """With fewer distinct numbers, a column may lie in that range by chance."""
 
 
-def are_merged(exact: NDArray[Any], kept: NDArray[Any], *, is_discrete: bool) -> bool:
-    """Whether different numbers of ``exact`` are equal in ``kept``.
+class TypeNeeded(ColumnUnclear):
+    """Only the job's author can say how a column is to be read."""
 
-    ``is_discrete``: they are whole numbers or times, of which no two may be confused.
-    """
-    is_known = ~np.isnan(kept)
-    exact, kept = exact[is_known], kept[is_known]
-    if exact.dtype.kind == "f" and (exact == kept).all():
+    def __init__(self, name: str, place: str, caveat: str) -> None:
+        """``place``: where the column is, or its first such cell; only this site sees it."""
+        why, mend = explain_caveat(caveat, name)
+        super().__init__(f"cannot read column {name!r} in {place}", why=why, mend=mend)
+        self.summary, self.fault = describe_needed_type(name), CodeFault(TYPE_NEEDED, name[:NAME_CHARS_MAX])
+
+
+def find_long(numbers: NDArray[np.float64], *, is_date: bool) -> NDArray[np.bool_]:
+    """Return which cells may need more digits than float32 has: times of day, or numbers beyond its integers."""
+    return numbers % 1 > 0 if is_date else np.abs(numbers) > FLOAT32_EXACT_MAX
+
+
+def are_merged(numbers: NDArray[np.float64]) -> bool:
+    """Whether float32 makes numbers equal that clearly differ; none of them may be beyond its range."""
+    finite = numbers[np.isfinite(numbers)]
+    if (finite == finite.astype(np.float32)).all():
         return False
-    values = np.unique(exact)
-    with np.errstate(over="ignore"):
-        rounded = values.astype(kept.dtype)
+    values = np.unique(finite)
+    rounded = values.astype(np.float32)
     is_merged = rounded[1:] == rounded[:-1]
-    if is_discrete or not is_merged.any():
-        return bool(is_merged.any())
-    values = values.astype(np.float64, copy=False)  # very large numbers are Python's integers
-    with np.errstate(over="ignore", invalid="ignore"):
-        least = min(GAP_MIN, GAP_SHARE_MIN * float(np.std(values[np.isfinite(values)])))
-        gaps, sizes = np.diff(values)[is_merged], np.abs(values[1:][is_merged])
+    least = min(GAP_MIN, GAP_SHARE_MIN * float(np.std(values)))
+    gaps, sizes = np.diff(values)[is_merged], np.abs(values[1:][is_merged])
     return bool((gaps >= np.maximum(least, sizes * ROUNDING)).any())
 
 

@@ -7,7 +7,8 @@ unclear. It is also unclear if few of its cells differ from the others, such as 
 
 For jobs with epsilon, such cells count as missing instead, because an error would reveal that such a cell exists.
 
-Numbers and dates become float32, unless the job names another type for the column.
+Numbers and dates become float32, unless the job names another type for the column. Where that would change them, the
+column gets a ``refusal`` (``column_caveats``).
 """
 
 from collections import Counter
@@ -38,6 +39,7 @@ from agent.logic.bundles.column_kinds import (
     THOUSANDS,
     TIMES,
     column_name,
+    explain_caveat,
 )
 from agent.logic.bundles.delimited_layout import UNNAMED
 from agent.logic.bundles.notation import (
@@ -62,7 +64,7 @@ from agent.logic.bundles.number_and_date_parsing import (
 )
 from agent.logic.bundles.total_rows import ends_with_bare_total, ends_with_named_total, is_name_of_total
 from agent.workers.data.column_buffer import Cells, Part, format_number
-from agent.workers.data.column_caveats import are_merged, differ_in_zeros, may_be_serial_dates
+from agent.workers.data.column_caveats import TypeNeeded, are_merged, differ_in_zeros, find_long, may_be_serial_dates
 from agent.workers.data.column_table import ColumnUnclear
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.images.lazy_images import Column
@@ -95,6 +97,8 @@ class Typed:
     """Which cells were taken as missing, and why; for this site only."""
     notation: int = 0
     """The ``Notation`` of numbers or dates."""
+    refusal: ColumnUnclear | None = None
+    """What a job gets in place of ``values``, which may still order the rows."""
 
 
 def columns_of(
@@ -139,8 +143,8 @@ def columns_of(
             columns[name] = _classes(cells, parts, LabelEncoder(name, declared[name]))
         else:
             is_exact = wanted.get(name) == EXACT
-            column = _Source(cells, name, parts, "" if is_exact else wanted.get(name, ""), is_exact)
-            columns[name] = _infer_column(column, readings, settled, time_column, is_lenient=is_lenient)
+            column = _Source(cells, name, parts, "" if is_exact else wanted.get(name, ""), is_exact, is_lenient)
+            columns[name] = _infer_column(column, readings, settled, time_column)
         parts.clear()
     if may_have_total and not is_lenient:
         _check_total(cells, [typed.values for typed in columns.values()])
@@ -148,10 +152,10 @@ def columns_of(
 
 
 def _infer_column(
-    column: "_Source", readings: Sequence[Reading], settled: Collection[Reading], time_column: str, *, is_lenient: bool
+    column: "_Source", readings: Sequence[Reading], settled: Collection[Reading], time_column: str
 ) -> Typed:
     """Read a column without declared classes; ``readings`` are those that fit all its cells."""
-    chosen = choose_reading(readings, column.cells.stated, settled)
+    chosen, is_lenient = choose_reading(readings, column.cells.stated, settled), column.is_lenient
     try:
         typed = _as_numbers(column, [chosen] if chosen else readings, time_column) if readings else _as_text(column)
     except ColumnUnclear as unclear:
@@ -164,7 +168,8 @@ def _infer_column(
     if is_lenient and column.wanted and typed.kind == EMPTY:
         typed = replace(typed, kind=DATES if column.wanted.endswith("date") else NUMBERS)
     if not is_lenient and _are_thousands_doubtful(column, readings, chosen):
-        typed = replace(typed, caveat=THOUSANDS)
+        what, why = f"cannot read column {column.name!r} in {column.cells.source}", explain_caveat(THOUSANDS, "")[0]
+        typed = replace(typed, caveat=THOUSANDS, refusal=ColumnUnclear(what, why=why))
     return _note_stated(typed, column.cells, is_lenient=is_lenient)
 
 
@@ -187,6 +192,7 @@ class _Source:
     """The type that the job names; empty: none."""
     is_exact: bool = False
     """Numbers become float64 although the job names no type."""
+    is_lenient: bool = False
 
     def texts(self) -> Iterator[str]:
         """Yield the cells; numbers are written so that they have one meaning."""
@@ -300,16 +306,49 @@ def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) 
         numbers, kind = _days_of_serials(column, numbers), DATES
     exact = _exact(column, numbers) if readings[0] is INTEGERS else numbers
     if column.wanted == "int64":
-        kept: NDArray[Any] = _integers(column, numbers, exact)
+        typed = Typed(torch.from_numpy(_integers(column, numbers, exact)), kind)
     else:
-        with np.errstate(over="ignore"):  # above 3e38: infinity
-            is_rounded = column.wanted in ("", "float32") and not column.is_exact
-            kept = numbers.astype(np.float32) if is_rounded else numbers
-    ranks = None
-    if column.name == column_name(time_column):
-        ranks = torch.from_numpy(np.unique(exact, return_inverse=True)[1])
-    caveat = _caveat(column, kind, numbers, exact, kept)
-    return Typed(torch.from_numpy(kept), kind, caveat, ranks, notation=_find_notation(column, readings))
+        typed = _as_floats(column, kind, numbers, exact)
+    return replace(typed, ranks=_rank(column, exact, time_column), notation=_find_notation(column, readings))
+
+
+def _rank(column: _Source, exact: NDArray[Any], time_column: str) -> torch.Tensor | None:
+    is_time = column.name == column_name(time_column)
+    return torch.from_numpy(np.unique(exact, return_inverse=True)[1]) if is_time else None
+
+
+def _as_floats(column: _Source, kind: str, numbers: Numbers, exact: NDArray[Any]) -> Typed:
+    """Return the column as float32 or float64, with a refusal if that changes it and the job does not ask for it."""
+    is_narrow = column.wanted in ("", "float32") and not column.is_exact
+    with np.errstate(over="ignore"):  # above 3e38: infinity
+        kept = numbers.astype(np.float32) if is_narrow else numbers
+    typed = Typed(torch.from_numpy(kept), kind)
+    if kind == EMPTY or column.wanted == "float32":
+        return typed
+
+    is_long = find_long(numbers, is_date=kind == DATES)
+    is_rounded = is_long & (exact != kept)
+    rounding, place = TIMES if kind == DATES else DIGITS, str(column.cells.source)
+    if column.is_lenient:  # no single cell may decide whether the job fails
+        if is_narrow and 2 * is_long.sum() > np.isfinite(numbers).sum():
+            return replace(typed, caveat=rounding, refusal=TypeNeeded(column.name, place, rounding))
+        note = f"cells of {column.name!r} that would be rounded, which count as missing; name its type under types"
+        return Typed(torch.from_numpy(np.where(is_rounded, nan, kept)), kind, misfits=note * bool(is_rounded.any()))
+
+    if is_rounded.any():
+        caveat, place = rounding, column.cells.place(int(is_rounded.argmax()))
+    else:
+        caveat = _find_doubt(column, numbers) if kind == NUMBERS and not column.wanted else ""
+    return replace(typed, caveat=caveat, refusal=TypeNeeded(column.name, place, caveat)) if caveat else typed
+
+
+def _find_doubt(column: _Source, numbers: Numbers) -> str:
+    """Return the caveat that numbers without a named type have as a whole, if any."""
+    if differ_in_zeros(column.parts):
+        return CODES
+    if may_be_serial_dates(column.name, numbers):
+        return SERIAL_DATES
+    return FRACTIONS if not column.is_exact and are_merged(numbers) else ""
 
 
 def _without_misfits(
@@ -342,12 +381,12 @@ def _without_misfits(
     if column.wanted == "excel_date" and not is_date:
         numbers[(numbers < 1) | (numbers >= SERIALS_END)] = nan
         numbers = _days_of_serials(column, numbers)
-    kept = _lenient_integers(cells, values) if column.wanted == "int64" else _in_precision(numbers, column.wanted)
-    ranks = None
-    if column.name == column_name(time_column):
-        ranks = torch.from_numpy(np.unique(numbers, return_inverse=True)[1])
-    has_dates = column.wanted.endswith("date") or (is_date and 2 * most > rows.total())
-    return Typed(torch.from_numpy(kept), DATES if has_dates else NUMBERS, ranks=ranks)
+    kind = DATES if column.wanted.endswith("date") or (is_date and 2 * most > rows.total()) else NUMBERS
+    if column.wanted == "int64":
+        typed = Typed(torch.from_numpy(_lenient_integers(cells, values)), kind)
+    else:
+        typed = _as_floats(column, kind, numbers, numbers)
+    return replace(typed, ranks=_rank(column, numbers, time_column))
 
 
 def _count_fitting_rows(column: _Source, rows: Mapping[str, int]) -> dict[Reading, int]:
@@ -378,13 +417,6 @@ def _lenient_integers(cells: Sequence[str], values: Mapping[str, float]) -> NDAr
     return np.array([whole.get(cell, 0) for cell in cells], np.int64)
 
 
-def _in_precision(numbers: Numbers, wanted: str) -> NDArray[Any]:
-    if wanted not in ("", "float32"):
-        return numbers
-    with np.errstate(over="ignore"):
-        return numbers.astype(np.float32)
-
-
 def _number(reading: Reading, cell: str) -> float | None:
     """Return the value of a plain cell, a whole number with all its digits; None if it does not fit."""
     with suppress(ValueError):  # a day that does not exist
@@ -392,20 +424,6 @@ def _number(reading: Reading, cell: str) -> float | None:
             number = float(reading.numbers(cell)[0])
             return int(cell) if abs(number) < inf and INTEGERS.cell.fullmatch(cell) else number
     return None
-
-
-def _caveat(column: _Source, kind: str, numbers: Numbers, exact: NDArray[Any], kept: NDArray[Any]) -> str:
-    if kind == EMPTY or column.wanted in ("float32", "int64"):
-        return ""
-    is_whole = bool(np.array_equal(numbers, np.rint(numbers), equal_nan=True))
-    if kind == NUMBERS and not column.wanted:
-        if differ_in_zeros(column.parts):
-            return CODES
-        if may_be_serial_dates(column.name, numbers):
-            return SERIAL_DATES
-    if are_merged(exact, kept, is_discrete=is_whole or kind == DATES):
-        return TIMES if kind == DATES else DIGITS if is_whole else FRACTIONS
-    return ""
 
 
 def _numbers(column: _Source, reading: Reading) -> Numbers:

@@ -27,7 +27,7 @@ Keys = NDArray[np.uint64]
 KEY: Final = "<u8"
 VERSION: Final = 1
 """The version of the file's format. The file is MessagePack of this version, the binding's digest, whether the job has
-had other rows, and three lists of keys; for a standing job also the cycle.
+had other rows, three lists of keys, and the cycle. A last False says that ``may_round`` is off; release 0.6 ignores it.
 """
 _ODD: Final = np.uint64(0x9E3779B97F4A7C15)
 
@@ -58,13 +58,16 @@ class JobRows:
         """``_sides`` of an earlier cycle, in the first reading of a later one."""
         self.added = 0
         """The number of rows that the job has for the first time."""
+        self.has_trained = stored is not None
+        self.may_round = False
+        """The job began under release 0.6 or before, and goes on with the values that it has had."""
         try:
             if stored is not None:
                 version, self._first_binding, self._is_replaced, *sides = msgpack.unpackb(stored)
                 if version != VERSION:
                     raise self._gone("a newer version has written their list")
                 trained, held, unused = (np.frombuffer(side, KEY) for side in sides[:3])
-                self._sides = [trained, held, unused]
+                self._sides, self.may_round = [trained, held, unused], not sides[4:]
                 if data.cycle > max(sides[3:], default=0):
                     self._earlier, self._sides = self._sides, []
                     self._first_binding, self._is_replaced = self._binding, False
@@ -162,8 +165,8 @@ class JobRows:
     def packed(self) -> bytes:
         """Return what the next reading needs."""
         sides = (side.tobytes() for side in self._sides)
-        cycle = [self._data.cycle] if self._data.cycle else []
-        return bytes(msgpack.packb([VERSION, self._first_binding, self._is_replaced, *sides, *cycle]))
+        ending = [self._data.cycle] if self.may_round else [self._data.cycle, False]
+        return bytes(msgpack.packb([VERSION, self._first_binding, self._is_replaced, *sides, *ending]))
 
     def _gone(self, why: str) -> RowsGone:
         return RowsGone(

@@ -26,8 +26,8 @@ def _column(name: str, original: Typed | None, samples: Typed | None) -> Typed:
         case (ColumnUnclear() as unclear, _) | (_, ColumnUnclear() as unclear):
             return Typed(unclear)
         case torch.Tensor() as first, torch.Tensor() as second if len(kinds) == 1:
-            caveat = original.caveat or samples.caveat
-            return Typed(torch.cat([first, second]), kinds.pop(), caveat, notation=original.notation)
+            caveat, refusal = original.caveat or samples.caveat, original.refusal or samples.refusal
+            return Typed(torch.cat([first, second]), kinds.pop(), caveat, notation=original.notation, refusal=refusal)
         case list() as texts, list() as more:
             return Typed([*map(str, texts), *map(str, more)])
         case _:

@@ -124,7 +124,8 @@ def read_local_data(
         is_lenient: a cell that does not fit counts as missing, and a line or image that does not is left out.
         is_by_person: noise protects the groups. A row without one is left out, as it could belong to any of them.
         advanced: called with the share of a folder's files that have been read.
-        rows: those of an earlier reading for the same job; it learns those of the first.
+        rows: those of an earlier reading for the same job; it learns those of the first. Only a job is refused the
+            columns whose values would change.
 
     Raises:
         ConfigError: the data cannot be read, or have a class that is not declared. The text is for this site only.
@@ -164,7 +165,7 @@ def read_local_data(
                 types,
                 time_column,
                 group_column,
-                rows or JobRows(data),
+                rows,
                 is_lenient=is_lenient,
                 is_by_person=is_by_person,
             )
@@ -322,12 +323,12 @@ def _file_tables(
     types: Mapping[str, str],
     time_column: str,
     group_column: str,
-    job_rows: JobRows,
+    of_job: JobRows | None,
     *,
     is_lenient: bool,
     is_by_person: bool,
 ) -> tuple[ColumnTable, ColumnTable]:
-    path = Path(data.path)
+    path, job_rows = Path(data.path), of_job or JobRows(data)
     files = _selected_cells(data, form, classes, job_rows, is_lenient=is_lenient)
     random, count = Random(0), sum(cells.count for cells in files)  # noqa: S311 - not a secret
     groups = _groups_of_files(files, group_column, is_lenient=is_lenient) if group_column else None
@@ -354,12 +355,26 @@ def _file_tables(
         return trained, held
 
     rows = job_rows.split(first_split, groups=groups, is_by_time=bool(time_column) and groups is None)
+    if of_job and not of_job.may_round:
+        columns |= _find_refused(columns, has_trained=of_job.has_trained)
     parts = _move_into_parts(columns, rows)
     tables = ColumnTable(parts[0], len(rows[0]), infos, skipped), ColumnTable(parts[1], len(rows[1]), infos)
     _note_persons(tables, rows, persons, is_by_person=is_by_person)
     if data.cycle:
         tables[0].place, tables[1].place = (partial(_place, files, chosen) for chosen in rows)
     return tables
+
+
+def _find_refused(columns: Mapping[str, Typed], *, has_trained: bool) -> dict[str, Typed]:
+    """Return the columns that a job must not get as they are, each as its error.
+
+    Once the job has trained, the cause is in new rows. The job then waits for the site's operator, and does not fail.
+    """
+    return {
+        name: Typed(ColumnUnclear(error.what, why=error.why, mend=error.mend) if has_trained else error)
+        for name, column in columns.items()
+        if (error := column.refusal)
+    }
 
 
 def _groups_of_files(files: Sequence[Cells], column: str, *, is_lenient: bool) -> list[str]:

@@ -11,6 +11,7 @@ import numpy as np
 import torch
 import zstandard
 
+from agent.logic.bundles.cell_values import EXACT_MAX
 from agent.logic.datasets.index import SHARD_BYTES_MAX, TOKENS, ColumnKind, DatasetIndex, Shard
 from agent.workers.data.errors import DatasetUnreadable
 
@@ -47,6 +48,7 @@ class ShardReader:
 
         Integers are int64, other numbers float64 with NaN for missing ones, and booleans bool. Texts are lists, with
         ``""`` for missing ones. Nested values are lists of Python's lists and dicts, with None for missing ones.
+        Numbers are a list too if float64 might round a whole one.
         """
         if self._index.format == "tokens":
             return {TOKENS: torch.from_numpy(self._tokens[np.asarray(positions, np.int64)].astype(np.int64))}
@@ -98,7 +100,10 @@ def _column(values: list[Any], kind: ColumnKind) -> ShardColumn:
         case "integer":
             return torch.tensor(values, dtype=torch.int64)
         case "number":
-            return torch.tensor([math.nan if value is None else float(value) for value in values], dtype=torch.float64)
+            numbers = [math.nan if value is None else value for value in values]
+            if any(isinstance(number, int) and abs(number) > EXACT_MAX for number in numbers):
+                return numbers
+            return torch.tensor(numbers, dtype=torch.float64)
         case "boolean":
             return torch.tensor(values, dtype=torch.bool)
         case "text":

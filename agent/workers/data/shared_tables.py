@@ -9,11 +9,12 @@ from typing import Any
 import torch
 
 from agent.logic.bundles.code_bundle import CodeBundle
-from agent.logic.bundles.column_kinds import NESTED, NUMBERS, TEXT, TOKEN_IDS, column_name
+from agent.logic.bundles.column_kinds import DIGITS, NESTED, NUMBERS, TEXT, TOKEN_IDS, column_name
 from agent.logic.datasets.index import decode_index
 from agent.logic.training.shard_selection import INDEX_FILE, shard_file
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_buffer import Cell, Cells
+from agent.workers.data.column_caveats import TypeNeeded
 from agent.workers.data.column_table import ColumnTable, Reads
 from agent.workers.data.column_type_inference import Typed, columns_of
 from agent.workers.data.shard_formats import Columns, ShardColumn, ShardReader
@@ -32,7 +33,7 @@ class SharedTables:
         self._first_ids = self.index.first_sample_ids()
         self._classes = {column_name(declared.column): declared.names for declared in bundle.classes}
         self._types = {column_name(name): wanted for name, wanted in bundle.types}
-        self._nested = {column.name for column in self.index.columns if column.kind == "nested"}
+        self._columns = {column.name: column for column in self.index.columns}
         self._reads = Reads()
         self._last_read: tuple[int, ShardReader] | None = None
 
@@ -70,13 +71,15 @@ class SharedTables:
         """Give a column its type. Texts are not searched for numbers or dates, because batches could differ."""
         if self.index.format == "tokens":
             return Typed(values, TOKEN_IDS)
-        key, is_numbers = column_name(name), isinstance(values, torch.Tensor)
-        is_text = not is_numbers and name not in self._nested
+        key, column = column_name(name), self._columns[name]
+        is_text = column.kind == "text"
         if key in self._classes or (key in self._types and not (is_text and self._types[key] == "text")):
             return self._converted(key, values, sample_ids)
-        if isinstance(values, torch.Tensor):
-            return Typed(values.float(), NUMBERS)
-        return Typed(values, TEXT if is_text else NESTED)
+        if is_text or column.kind == "nested":
+            return Typed(values, TEXT if is_text else NESTED)
+        if column.needs_type:
+            return Typed(TypeNeeded(key, "the shared dataset", DIGITS), NUMBERS)
+        return Typed(torch.as_tensor(values, dtype=torch.float64).float(), NUMBERS)
 
     def _converted(self, name: str, values: ShardColumn, sample_ids: Sequence[int]) -> Typed:
         """Convert a column that the job names in ``classes`` or ``types``, as that of a private table."""
@@ -86,11 +89,14 @@ class SharedTables:
         for value, sample_id in zip(plain, sample_ids, strict=True):
             cells.add([_cell(value), sample_id], sample_id)
         cells.pack()
-        return columns_of(cells, self._classes, self._types, "", may_have_total=False)[name]
+        typed = columns_of(cells, self._classes, self._types, "", may_have_total=False)[name]
+        return Typed(typed.refusal, typed.kind) if typed.refusal else typed
 
 
 def _joined(parts: Sequence[Any]) -> ShardColumn:
-    return torch.cat([*parts]) if isinstance(parts[0], torch.Tensor) else [*chain.from_iterable(parts)]
+    if all(isinstance(part, torch.Tensor) for part in parts):
+        return torch.cat([*parts])
+    return [*chain.from_iterable(part.tolist() if isinstance(part, torch.Tensor) else part for part in parts)]
 
 
 def _cell(value: object) -> Cell:

@@ -7,6 +7,7 @@ from daemon_cluster import Daemon, has_finished, that_met, wait_for
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 JOB = 'name = "a"\ncode = "a.py"\ndataset = "patients"\nrounds = 2\nlearning_rate = 0.5\n'
+JOB += 'classes = { clinic = ["1"] }\n'
 SOURCE = """\
 import torch
 
@@ -16,8 +17,8 @@ def model():
 
 
 def load(table):
-    table["patient"]
-    names = [name for name in table if name not in ("patient", "outcome", "ward")]
+    table["clinic"]
+    names = [name for name in table if name not in ("clinic", "outcome", "ward")]
     return torch.stack([table[name] for name in names], 1), table["outcome"].long()
 """
 
@@ -25,8 +26,8 @@ def load(table):
 def bind(site: Daemon) -> None:
     """Berlin has another name for the age; rome has a column that the code does not read, and a missing GPU."""
     features = np.random.default_rng(len(site.name)).normal(size=(600, 3)).round(4)
-    names = f"patient,{'years' if site.name == 'berlin' else 'age'},bmi,glucose,outcome"
-    lines = [f"{400_100_000 + at},{a},{b},{c},{int(a - b + c > 0)}" for at, (a, b, c) in enumerate(features)]
+    names = f"clinic,{'years' if site.name == 'berlin' else 'age'},bmi,glucose,outcome"
+    lines = [f"{'0' * (at % 2)}1,{a},{b},{c},{int(a - b + c > 0)}" for at, (a, b, c) in enumerate(features)]
     if site.name == "rome":
         names, lines = f"{names},ward", [f"{line},7" for line in lines]
     (path := site.folder / "patients.csv").write_text("\n".join([names, *lines]))
@@ -53,10 +54,10 @@ def test_a_site_with_another_column_is_left_out_and_named_everywhere() -> None:
         for site in sites:
             text = site.cli("job", "show", job).stdout
             assert "WARNING: berlin: reads column 'years' where other sites read column 'age'" in text
-            assert "column 'patient': different whole numbers become equal" in text
+            assert "column 'clinic': cells that differ only in zeros become one class" in text
             assert "WARNING: rome: was given a GPU, but trains on the CPU" in text
             assert "'ward'" not in text
-        assert "warning: column 'patient'" in rome.json("job", "logs", job)["log"]
+        assert "warning: column 'clinic'" in rome.json("job", "logs", job)["log"]
 
         (berlin.folder / "a.toml").write_text(f"{JOB}sites_min = 3\n")
         job = berlin.json("job", "submit", str(berlin.folder / "a.toml"))["id"]

@@ -65,7 +65,20 @@ def test_an_error_is_shown_with_its_line_and_what_the_job_file_lacks(tmp_path: P
     assert 'add classes = { diagnosis = ["benign", "malignant"] }' in told
 
 
-def test_a_scaler_in_a_module_and_merged_numbers_are_warned_of(tmp_path: Path) -> None:
+def test_times_that_would_be_rounded_are_refused_with_the_type_that_keeps_them(tmp_path: Path) -> None:
+    rows = "".join(f"2026-03-01 10:00:{n:02},{2 * 10**9 + n},{n}\n" for n in range(60))
+    (tmp_path / "rows.csv").write_text(f"began,unread,second\n{rows}")
+    (tmp_path / "main.py").write_text(
+        "import torch\nmodel = lambda: torch.nn.Linear(1, 1)\ndef load(table):\n"
+        "    return (table['began'][:, None] * 86400 % 60).float(), table['second'][:, None]\n"
+    )
+    (tmp_path / "job.toml").write_text('name = "a"\ncode = "main.py"\ndataset = "a"\nrounds = 1\n')
+    told = try_job(tmp_path / "job.toml", "--data", tmp_path / "rows.csv", "--sites", 1, ok=False)
+    assert "column 'began' in rows.csv line 2" in told
+    assert 'set types = { began = "date" }' in told
+
+
+def test_a_scaler_in_a_module_is_warned_of(tmp_path: Path) -> None:
     rows = "".join(f"{400_100_000 + n},{2 * 10**9 + n},{n % 7},{n % 3}\n" for n in range(60))
     (tmp_path / "rows.csv").write_text(f"patient,unread,size,target\n{rows}")
     (tmp_path / "code").mkdir()
@@ -83,9 +96,8 @@ def test_a_scaler_in_a_module_and_merged_numbers_are_warned_of(tmp_path: Path) -
         given = (tmp_path / "job.toml", "--data", tmp_path / "rows.csv", "--sites", 1, "--json")
         return json.loads(try_job(*given))["warnings"]
 
-    across, merged = warnings(source, job)
+    (across,) = warnings(source, job + 'types = { patient = "int64" }')
     assert across.startswith("load computes across rows")
-    assert merged.startswith("column 'patient': different whole numbers become equal")
     assert warnings(source.replace("means[0]", "3"), job + 'types = { patient = "int64" }') == []
 
 

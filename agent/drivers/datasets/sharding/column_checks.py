@@ -1,16 +1,14 @@
 """Checks that all files of a dataset have the same columns, and finds the kind of each."""
 
-import struct
+from array import array
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.column_kinds import FLOAT32_EXACT_MAX
 from agent.logic.datasets.index import COLUMN_NAME_CHARS_MAX, COLUMNS_MAX, ColumnKind, DatasetColumn
 
-FLOAT32_EXACT_MAX: Final = 1 << 24
-"""float32 holds all integers up to this one."""
-_FLOAT32: Final = struct.Struct("f")
 _NUMERIC: Final = frozenset[ColumnKind]({"integer", "number", "boolean"})
 _WORDS: Final = {
     "integer": "a number",
@@ -31,7 +29,7 @@ class ColumnChecks:
         self.kinds: dict[str, ColumnKind | None] = {}
         """None for a column that has had no value yet."""
         self.rounded: set[str] = set()
-        """The columns with an integer that float32 does not hold."""
+        """The columns with a number beyond ``FLOAT32_EXACT_MAX`` that float32 does not hold."""
         self._first_places: dict[str, str] = {}
         self._rows = 0
         self._filled = Counter[str]()
@@ -57,9 +55,10 @@ class ColumnChecks:
                 mend=f"give the column one type, or {_LEAVE_OUT}",
             )
 
-    def note_integer(self, name: str, value: int) -> None:
-        """Take an integer of a column. Those up to ``FLOAT32_EXACT_MAX`` may be left out."""
-        if name not in self.rounded and _FLOAT32.unpack(_FLOAT32.pack(value))[0] != value:
+    def note_numbers(self, name: str, numbers: Iterable[float | None]) -> None:
+        """Take numbers of a column. Those up to ``FLOAT32_EXACT_MAX`` may be left out."""
+        long = [number for number in numbers if number and abs(number) > FLOAT32_EXACT_MAX]
+        if array("f", long).tolist() != long:
             self.rounded.add(name)
 
     def _add(self, name: str, place: str) -> None:
@@ -107,5 +106,7 @@ class ColumnChecks:
         columns = []
         for name, kind in self.kinds.items():
             has_gaps = kind in _NUMERIC and self._filled[name] < self._rows
-            columns.append(DatasetColumn(name, "number" if has_gaps else kind or "nested", has_gaps))
+            columns.append(
+                DatasetColumn(name, "number" if has_gaps else kind or "nested", has_gaps, name in self.rounded)
+            )
         return tuple(columns)

@@ -55,8 +55,6 @@ class SampleFormat(ABC, Generic[Samples]):
     options: ShardingOptions
     notes: list[str] = field(default_factory=list)
     """What the user should know."""
-    rounded_columns: list[str] = field(default_factory=list)
-    """The columns with an integer that float32 does not hold."""
 
     @abstractmethod
     def read(self, source: SourceFile, file: BufferedReader) -> Iterator[Block[Samples]]:

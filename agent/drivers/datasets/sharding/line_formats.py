@@ -12,7 +12,7 @@ from typing import Any, Final
 import orjson
 import zstandard
 
-from agent.drivers.datasets.sharding.column_checks import FLOAT32_EXACT_MAX, ColumnChecks
+from agent.drivers.datasets.sharding.column_checks import ColumnChecks
 from agent.drivers.datasets.sharding.format_interface import (
     BLOCK_BYTES,
     PASSAGE_CHARS,
@@ -24,6 +24,7 @@ from agent.drivers.datasets.sharding.source_files import SourceFile
 from agent.drivers.datasets.sharding.text_lines import read_lines
 from agent.foundation.errors import UsageError
 from agent.foundation.text_file_encoding import INVISIBLE
+from agent.logic.bundles.column_kinds import FLOAT32_EXACT_MAX
 from agent.logic.datasets.index import TEXT, ColumnKind, DatasetColumn, DatasetIndex, Shard
 
 LIST_CHARS_MAX: Final = 256 << 20
@@ -147,8 +148,8 @@ class JsonLinesFormat(_LineFormat):
                 kind = "number" if type(value) is int and value not in _INT64 else _KINDS.get(type(value))
                 if kind is None or kind != columns.kinds.get(key):
                     columns.note_kind(key, kind, place)
-                if kind == "integer" and abs(value) > FLOAT32_EXACT_MAX:
-                    columns.note_integer(key, value)
+                if kind in ("integer", "number") and abs(value) > FLOAT32_EXACT_MAX:
+                    columns.note_numbers(key, [value])
                 (filled if kind else nulls)[key] += 1
             rows += 1
             yield (text if text and not wanted else json.dumps(record, ensure_ascii=False)).encode()
@@ -156,7 +157,6 @@ class JsonLinesFormat(_LineFormat):
 
     def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:
         """See ``SampleFormat``."""
-        self.rounded_columns.extend(sorted(self._columns.rounded))
         self.notes.extend(self._columns.describe_gaps())
         return DatasetIndex("jsonl", shards, self._columns.list_columns())
 

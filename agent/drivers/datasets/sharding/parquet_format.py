@@ -1,6 +1,7 @@
 """Parquet files. A shard is one too, with one type for each kind of column."""
 
 import io
+import re
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Any, Final
@@ -65,8 +66,8 @@ class ParquetFormat(SampleFormat[Any]):
             if kind is not None and converted.null_count > column.null_count:
                 mend = "store the column as text, or leave it out with --columns"
                 raise UsageError(f"{file} has a value in {name!r} that is out of range", mend=mend)
-            if kind == "integer" and name not in self._columns.rounded and not _fits_float32(converted):
-                self._columns.rounded.add(name)
+            if kind in ("integer", "number") and name not in self._columns.rounded and _may_be_long(converted):
+                self._columns.note_numbers(name, converted.to_pylist())
             columns.append(converted)
             fields.append(Field(name, stored))
         return RecordBatch.from_arrays(columns, schema=Schema(fields))
@@ -95,7 +96,6 @@ class ParquetFormat(SampleFormat[Any]):
 
     def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:
         """See ``SampleFormat``."""
-        self.rounded_columns.extend(sorted(self._columns.rounded))
         self.notes.extend(self._columns.describe_gaps())
         return DatasetIndex("parquet", shards, self._columns.list_columns())
 
@@ -104,8 +104,9 @@ def _as_block(batch: Any) -> Block[Any]:
     return Block(batch, batch.num_rows, batch.nbytes, batch.schema)
 
 
-def _fits_float32(integers: Any) -> bool:
-    return bool(integers.cast(DataType.float32()).cast(DataType.int64()) == integers.cast(DataType.int64()))
+def _may_be_long(numbers: Any) -> bool:
+    """Whether one has more than seven digits before its point, without a loop in Python: the cast drops those."""
+    return bool(numbers.cast(DataType.decimal128(7, 0)).null_count > numbers.null_count)
 
 
 def _find_kind(found: Any) -> tuple[ColumnKind | None, Any]:
@@ -113,7 +114,8 @@ def _find_kind(found: Any) -> tuple[ColumnKind | None, Any]:
     plain = found.value_type if DataType.is_dictionary(found) else found
     if DataType.is_null(plain):
         return None, plain
-    if DataType.is_integer(plain):
+    # Databases export long identifiers as decimals without a fraction.
+    if DataType.is_integer(plain) or re.search(r"<Decimal\d+\(\d+, 0\)>", str(plain)):
         return "integer", DataType.int64()
     if DataType.is_numeric(plain):
         return "number", DataType.float64()

@@ -7,7 +7,7 @@ site lacks.
 
 import os
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import count
 from pathlib import Path
@@ -22,10 +22,8 @@ from agent.drivers.datasets.sharding.token_format import TokenFormat
 from agent.drivers.system.extras import require
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest
-from agent.logic.bundles.column_kinds import NUMBERS, ROUNDED, caveat_warnings, column_name
 from agent.logic.datasets.index import SHARD_BYTES_MAX, SHARDS_MAX, DatasetIndex, Role, Shard
 from agent.logic.distribution.manifest import digest_of_data
-from agent.wire.data_report import ColumnInfo
 
 SHARDS: Final = 256
 """A dataset gets one to two times so many if their sizes allow it, so that few sites fetch the same one."""
@@ -91,12 +89,6 @@ class ShardCutter:
         index = self._format.index(shards)
         _require_samples(index, sources)
         return index
-
-    def warn_of_rounding(self, typed: Iterable[str] = ()) -> Iterator[str]:
-        """Yield a warning if ``cut`` has met integers that a job would round, unless it names them in ``typed``."""
-        known = {column_name(name) for name in typed}
-        names = (name for name in self._format.rounded_columns if column_name(name) not in known)
-        return caveat_warnings(ColumnInfo(name, NUMBERS, ROUNDED) for name in names)
 
     @contextmanager
     def _mixing(self, writer: "_ShardWriter") -> Iterator[_AddBlock]:

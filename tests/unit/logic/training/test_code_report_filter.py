@@ -6,6 +6,7 @@ import pytest
 
 from agent.logic.bundles.code_bundle import CodeBundle, SourceFile, words
 from agent.logic.bundles.code_failure_location import CodeFault
+from agent.logic.bundles.column_kinds import TYPE_NEEDED, describe_needed_type
 from agent.logic.training.code_report_filter import (
     DIVERGED,
     NEEDS_DATA,
@@ -42,6 +43,8 @@ def test_other_names_are_refused(names):
         (CodeFault("print", "", "a/job.py", 99), "Exception"),
         (CodeFault("KeyError", "auc", "a/job.py", 3), "KeyError 'auc' at a/job.py:3"),
         (CodeFault("KeyError", "Rosebud", "Rosebud.py", 3), "KeyError"),
+        (CodeFault(TYPE_NEEDED, "auc"), describe_needed_type("auc")),
+        (CodeFault(TYPE_NEEDED, "rosebud"), describe_needed_type("")),
     ],
 )
 def test_an_error_is_told_by_type_missing_name_and_line(fault, told):

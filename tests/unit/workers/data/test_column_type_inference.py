@@ -4,9 +4,11 @@ import csv
 import json
 import sqlite3
 from contextlib import closing
+from dataclasses import replace
 from datetime import date, datetime, timedelta
 from pathlib import Path
 
+import msgpack
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -17,7 +19,9 @@ from PIL import Image
 from agent.foundation.errors import ConfigError
 from agent.logic.bundles.column_kinds import caveat_warnings
 from agent.logic.training.trainer_messages import LocalData
-from agent.workers.data.column_table import ColumnUnclear
+from agent.workers.data.column_caveats import TypeNeeded
+from agent.workers.data.column_table import ColumnTable, ColumnUnclear
+from agent.workers.data.job_rows import JobRows
 from agent.workers.data.label_encoding import ClassUndeclared
 from agent.workers.data.local_data import read_local_data
 
@@ -57,7 +61,7 @@ def read(data: LocalData, wanted: str = "", classes=None) -> tuple[list, str]:
     [
         ([400_100_000 + n for n in range(40)], "digits", "int64"),
         ([2**62 + n for n in range(40)], "digits", "int64"),
-        ([1_767_225_600.25 + n for n in range(40)], "fractions", "float64"),
+        ([1_767_225_600.25 + n for n in range(40)], "digits", "float64"),
         ([52.520001 + n * 1e-6 for n in range(40)], "fractions", "float64"),
         (["038.9", "38.9", "401.9"], "codes", "text"),
         (["250.1", "250.10", "401.9"], "codes", "text"),
@@ -90,11 +94,73 @@ def test_times_keep_their_seconds_as_dates(form: str, tmp_path: Path) -> None:
         [0.1 + 0.2, 0.3, 0.3],
         [10**9, 2 * 10**9, None],
         ["inf", "1.5", "-inf"],
-        ["2024-01-02 10:00", "2024-01-02 10:05"],
+        ["2024-01-02", "1900-01-03"],
     ],
 )
 def test_ordinary_columns_have_no_caveat(values, tmp_path: Path) -> None:
     assert read(save(tmp_path, values))[1] == ""
+
+
+def as_job(data: LocalData, wanted: str = "", rows: JobRows | None = None, **options) -> ColumnTable:
+    """The rows that a job trains on."""
+    types = {"value": wanted} if wanted else {}
+    return read_local_data(data, {}, "row", types=types, rows=rows or JobRows(data), **options)[0]
+
+
+@pytest.mark.parametrize(
+    ("values", "wanted"),
+    [
+        (SECONDS, "date"),
+        (["2024-01-02", "2024-03-02 10:00"], "date"),
+        ([7, 2**24 + 1], "int64"),
+        ([52.520001 + n * 1e-6 for n in range(40)], "float64"),
+        (["038.9", "38.9", "401.9"], "text"),
+        ([45_304, 45_323, 45_284, 45_356], "excel_date"),
+    ],
+)
+def test_a_job_gets_no_column_that_would_change_until_it_names_the_type(values, wanted, tmp_path: Path) -> None:
+    data = save(tmp_path, values)
+    table = as_job(data)
+    assert table["row"][0] == 0
+    with pytest.raises(TypeNeeded, match=f"column 'value' in .*; set types = . value = .{wanted}") as refusal:
+        table["value"]
+    assert refusal.value.summary.startswith("column 'value' would be rounded or misread")
+    assert len(as_job(data, wanted)["value"]) == len(as_job(data, "float32")["value"]) == table.count
+
+
+def test_a_job_gets_no_rounded_integers_as_float64_and_can_sort_by_a_refused_column(tmp_path: Path) -> None:
+    data = save(tmp_path, [2**60 + 3, None, 2**60 + 1])
+    with pytest.raises(TypeNeeded, match="line 2"):
+        as_job(data, "float64")["value"]
+    data = save(tmp_path, SECONDS[::-1])
+    assert read_local_data(data, {}, "value", rows=JobRows(data))[0]["row"][:2].tolist() == [39, 38]
+
+
+def test_a_job_that_began_under_an_earlier_release_goes_on_with_its_values(tmp_path: Path) -> None:
+    first = JobRows(data := save(tmp_path, SECONDS))
+    as_job(data, rows=first)
+    with pytest.raises(ColumnUnclear):
+        as_job(data, rows=JobRows(data, first.packed()))["value"]
+    earlier = JobRows(data, msgpack.packb(msgpack.unpackb(first.packed())[:6]))
+    assert as_job(data, rows=earlier)["value"].dtype == torch.float32
+    assert as_job(data, rows=JobRows(data, earlier.packed()))["value"].dtype == torch.float32
+
+
+def test_a_long_number_in_a_later_cycle_is_a_fault_of_its_row(tmp_path: Path) -> None:
+    first = JobRows(data := replace(save(tmp_path, [1, 2, 3]), cycle=1))
+    as_job(data, rows=first)
+    data = replace(save(tmp_path, [1, 2, 3, 2**24 + 1]), cycle=2)
+    with pytest.raises(ColumnUnclear, match="line 5") as refusal:
+        as_job(data, rows=JobRows(data, first.packed()))["value"]
+    assert refusal.value.summary == ColumnUnclear.summary
+
+
+@pytest.mark.parametrize("misfit", [[], ["unknown"]])
+def test_with_noise_no_single_long_number_fails_a_job_or_is_rounded(misfit, tmp_path: Path) -> None:
+    few = as_job(save(tmp_path, [2**24 + 1, *range(30), *misfit]), is_lenient=True)["value"]
+    assert (few[0].isnan(), few[1:4].tolist(), few.dtype) == (True, [0, 1, 2], torch.float32)
+    with pytest.raises(TypeNeeded):
+        as_job(save(tmp_path, [*SECONDS, *misfit]), is_lenient=True)["value"]
 
 
 def test_serial_dates_are_told_and_become_the_days_of_other_dates(tmp_path: Path) -> None:
@@ -241,7 +307,7 @@ def test_read_leniently_a_line_of_json_or_an_image_that_does_not_fit_is_left_out
 
 @pytest.mark.parametrize("form", FORMATS)
 def test_merged_fractions_are_told_beside_a_very_large_number(form: str, tmp_path: Path) -> None:
-    assert read(save(tmp_path, [1_767_225_600.25, 1_767_225_601.25, 1e20], form))[1] == "fractions"
+    assert read(save(tmp_path, [1_767_225.25, 1_767_225.26, 2.0**70], form))[1] == "fractions"
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,8 @@ import pytest
 import torch
 
 from agent.logic.bundles.code_bundle import Classes, CodeBundle
+from agent.logic.datasets.index import encode_index
+from agent.logic.training.shard_selection import INDEX_FILE
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
 from agent.wire.training_work import Span
@@ -138,6 +140,21 @@ def test_classes_and_types_apply_as_for_private_tables(tmp_path) -> None:
     assert table["x"].nan_to_num(-1).tolist() == [0.1, -1, 3]
     assert table["day"].nan_to_num(-1).tolist() == [2, -1, 0]
     assert table["chat"] == ['[{"role": "user"}]', "", "[]"]
+
+
+def test_long_numbers_need_a_type_and_then_keep_all_digits(tmp_path) -> None:
+    codes = [2**60 + 1, None, 7]
+    index = write_shards(tmp_path, [[{"Code": 1}]], [[{"Code": code} for code in codes]], Code="number")
+    index = replace(index, columns=(replace(index.columns[0], needs_type=True),))
+    (tmp_path / INDEX_FILE).write_bytes(encode_index(index))
+
+    def read(*types: tuple[str, str]) -> object:
+        return shared_tables.SharedTables(tmp_path, replace(BUNDLE, types=types)).table([(1, range(3))])["code"]
+
+    assert read(("code", "text")) == [str(2**60 + 1), "", "7"]
+    for types in ((), (("code", "float64"),)):
+        with pytest.raises(ColumnUnclear, match=r'set types = . code = "int64"'):
+            read(*types)
 
 
 def test_a_cell_that_does_not_fit_is_named_by_its_sample(tmp_path) -> None:

@@ -337,16 +337,14 @@ def test_a_column_has_one_type_in_all_shards(data):
 
 
 @pytest.mark.parametrize("suffix", ["jsonl", "parquet"])
-def test_integers_that_float32_would_round_cause_a_warning(data, suffix):
+def test_the_index_names_the_columns_whose_long_numbers_float32_would_round(data, suffix):
     rows = [
-        {"Wagon": 1, "debt": None, "small": 2**24, "even": 2**40, "x": 0.1},
-        {"Wagon": 2**63 - 1, "debt": -(2**24) - 1, "small": None, "even": -(2**63), "x": 0.2},
+        {"Wagon": 1, "debt": None, "small": 2**24, "even": 2**40, "x": 0.1, "at": 1_767_225_600.25},
+        {"Wagon": 2**63 - 1, "debt": -(2**24) - 1, "small": None, "even": -(2**63), "x": 12_345_678.9, "at": 0.5},
     ]
     write(data, {f"a.{suffix}": jsonl(rows) if suffix == "jsonl" else pa.Table.from_pylist(rows)})
-    (cutter := ShardCutter(data, ShardingOptions())).cut(lambda *_: None)
-    (warning,) = cutter.warn_of_rounding()
-    assert warning.startswith("columns 'Wagon', 'debt': whole numbers are rounded")
-    assert not [*cutter.warn_of_rounding(["wagon", "debt"])]
+    index = ShardCutter(data, ShardingOptions()).cut(lambda *_: None)
+    assert [column.name for column in index.columns if column.needs_type] == ["Wagon", "debt", "at"]
 
 
 def test_the_index_that_pandas_has_stored_is_left_out_unless_it_has_a_name(data):

@@ -78,7 +78,7 @@ def test_older_sites_count_and_every_warning_names_its_site() -> None:
     told = {warning.site: warning.text for warning in rounds.commit().warnings}
     assert "older version" in told[ANNA]
     assert "trains on the CPU" in told[BERT]
-    assert told[CARL].startswith("column 'age': different whole numbers become equal")
+    assert told[CARL].startswith("column 'age': its numbers have too many digits")
 
 
 def test_a_site_whose_code_failed_is_told_how_its_images_differ_once() -> None:

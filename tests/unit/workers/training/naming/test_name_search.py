@@ -32,6 +32,7 @@ from agent.workers.training.naming.preprocessing import Preprocessing
 from agent.workers.training.naming.row_tables import kept_rows, made_up_sample, real_sample
 
 CLASSES = {"ill": ("no", "yes", "perhaps"), "ward": ("", "east", "west", "*"), "label": ("cat", "dog")}
+TYPES = (("seen", "date"), ("stamp", "int64"))
 HEAD = "import torch\nfrom torch import nn\nF = nn.functional\n"
 STACK = "torch.stack([t['bmi'], t['age']], 1)"
 ROWS = [
@@ -40,7 +41,9 @@ ROWS = [
         "BMI": 18.25 + at * 0.371,
         "sugar": None if at % 3 == 0 else 80.5 + at,
         "ward": ["east", "West", None, "roof"][at % 4],
-        "day": f"2024-03-{1 + at % 28:02}T06:00:00+02:00",
+        "day": f"2024-03-{1 + at % 28:02}T02:00:00+02:00",
+        "seen": f"2024-03-01T10:00:{at:02}",
+        "stamp": 1_767_225_611 + at,
         "note": f" pain level {at % 5} ",
         "ill": ["no", "yes", "perhaps"][at % 3],
         "grade": 1 + at % 3,
@@ -61,7 +64,7 @@ class Job:
                 writer.writerows(ROWS)
         classes = tuple(Classes(*pair) for pair in CLASSES.items())
         files = (SourceFile("job.py", (HEAD + source).encode()),)
-        bundle = CodeBundle("job.py", files, classes=classes, types=types)
+        bundle = CodeBundle("job.py", files, classes=classes, types=(*TYPES, *types))
         self.folder, self.bundle = folder / "code", bundle
         table, _ = read_for_job(LocalData(str(data), holdout=0.0), bundle, is_recipe=False)
         costs = table.take(range(table.count)).get("cost", torch.zeros(0)).tolist()
@@ -185,6 +188,13 @@ def test_rows_reach_the_model_as_in_training(tmp_path, name) -> None:
     for answer, wanted in zip(job.answers(), right, strict=True):
         assert answer["probabilities"] == pytest.approx(dict(zip(CLASSES["ill"], wanted, strict=True)), abs=2e-3)
         assert answer["class"] == max(answer["probabilities"], key=answer["probabilities"].get)
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+@pytest.mark.parametrize("seconds", ["(t['seen'] - 19783) * 86400 / 7 - 5142", "t['stamp'] - 1_767_225_611"])
+def test_times_reach_the_served_model_to_the_second(tmp_path, seconds, has_data) -> None:
+    job = Job(tmp_path, source(f"({seconds}).float()[:, None]", 1), has_data=has_data)
+    assert len(next(iter(job.inputs.values())).unique()) == len(job.answers())
 
 
 @pytest.mark.parametrize("name", ["standardized", "one-hot", "missing cells", "a ratio"])
