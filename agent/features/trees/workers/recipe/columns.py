@@ -23,7 +23,7 @@ def bundle_of(trees: Trees) -> CodeBundle:
     classes = dict(trees.classes)
     if trees.target_classes and "" not in trees.target_classes:
         classes[trees.target] += ("",)
-    types = dict.fromkeys((*trees.features, trees.target) if trees.has_fine_bins else (), EXACT) | dict(trees.types)
+    types = dict.fromkeys(trees.features if trees.has_fine_bins else (), EXACT) | dict(trees.types)
     return CodeBundle(
         "",
         (),

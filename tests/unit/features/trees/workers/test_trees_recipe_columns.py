@@ -78,7 +78,8 @@ def test_a_column_is_fitted_as_xgboost_fits_its_ranks(shape: str, offset: float,
 def test_a_target_is_fitted_whatever_its_offset_and_scale(offset: float, step: float, tmp_path: Path) -> None:
     columns = slope(900)
     inputs, y = np.c_[columns["x"], columns["z"]], columns["y"]
-    sites = sites_of(tmp_path, columns | {"y": offset + step * y}, trees={"depth": 4}, rounds=14, learning_rate=0.5)
+    keys = {"rounds": 14, "learning_rate": 0.5, "types": {"y": "float32"}}
+    sites = sites_of(tmp_path, columns | {"y": offset + step * y}, trees={"depth": 4}, **keys)
     ours = (outputs_of(sites.export(sites.train()), inputs).astype(np.float64) - offset) / step
     assert error_of(ours, y) < 1.5 * error_of(xgboost_outputs(inputs, y, inputs, 12), y)
 
