@@ -91,6 +91,8 @@ class ColumnTable(Mapping[str, Column]):
         """Damaged files, or lines and cells that do not fit, each with what is wrong; for this site only."""
         self.unlisted_cells: dict[str, int] = {}
         """With ``epsilon``: cells that were none of the job's classes, by column; for this site only."""
+        self.void_rows: frozenset[int] = frozenset()
+        """Rows with such a cell, which must have no effect. They stay, because other sites learn the table's size."""
         self.is_training = False
         """These rows are trained on, so that ``load`` may augment them."""
         self._sample_ids = sample_ids
@@ -150,7 +152,22 @@ class ColumnTable(Mapping[str, Column]):
         kept = {name: column for name, column in self._columns.items() if name not in without}
         columns = {name: rows_of(column, rows) for name, column in kept.items()}
         ids = None if self._sample_ids is None else self._sample_ids[torch.as_tensor(rows, dtype=torch.int64)]
-        return ColumnTable(columns, len(rows), self.infos, sample_ids=ids)
+        table = ColumnTable(columns, len(rows), self.infos, sample_ids=ids)
+        if self.void_rows:
+            table.void_rows = frozenset(at for at, row in enumerate(rows) if row in self.void_rows)
+        return table
+
+    def usable(self, rows: Iterable[int]) -> list[int]:
+        """Return these rows without the ``void_rows``."""
+        return [row for row in rows if row not in self.void_rows]
+
+    def without_void_rows(self) -> "ColumnTable":
+        """Return the table for code that gets all rows at once."""
+        if not self.void_rows:
+            return self
+        table = self.take(self.usable(range(self.count)))
+        table.is_training, table.reads = self.is_training, self.reads
+        return table
 
     def row(self, number: int, count: int = 1) -> "ColumnTable":
         """Return a table of one row, or of ``count`` from there on; it is quick however many columns there are."""

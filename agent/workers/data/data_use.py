@@ -1,7 +1,6 @@
 """Reads the data for a job, and keeps track of the columns that its code reads and of whether it uses its GPU."""
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from hashlib import sha256
 from math import ceil
@@ -20,7 +19,7 @@ from agent.logic.bundles.column_kinds import (
 )
 from agent.logic.training.trainer_messages import COLUMNS_KNOWN_MAX, LocalData, UseReply
 from agent.wire.data_report import NAME_CHARS_MAX, ColumnInfo
-from agent.workers.data.column_table import ColumnTable, ColumnUnclear
+from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.job_rows import read_rows, write_rows
 from agent.workers.data.local_data import read_local_data
 from agent.workers.data.persons import require_minimum
@@ -42,7 +41,7 @@ def read_for_job(
 ) -> tuple[ColumnTable, ColumnTable]:
     """As ``read_local_data``, with what the job says about the data.
 
-    With ``is_lenient``, a cell that does not fit counts as missing, or as the first class if the column has classes but
+    With ``is_lenient``, a cell that does not fit counts as missing, or makes its row void if the column has classes but
     none for missing values. An error would tell a job with ``epsilon`` exactly whether a row has such a cell. For
     ``row_files``, see ``PrepareRequest``.
     """
@@ -86,18 +85,21 @@ def read_for_job(
 
 
 def _merge_others(table: ColumnTable, classes: Mapping[str, Sequence[str]]) -> None:
-    """Give cells that are in none of the job's ``classes`` the class of missing values, or else the first class."""
+    """Give cells that are in none of the job's ``classes`` the class of missing values, or else void their rows."""
     for name, names in classes.items():
-        number, told = (names.index(""), "missing") if "" in names else (0, "the first")
-        with suppress(KeyError, ColumnUnclear):
-            column = table[column_name(name)]
-            for cells in [column] if isinstance(column, torch.Tensor) else column:
-                if isinstance(cells, torch.Tensor) and (found := cells == len(names)).any():
-                    cells[found] = number
-                    table.unlisted_cells[name] = table.unlisted_cells.get(name, 0) + int(found.sum())
-                    print(  # noqa: T201 - into the job's log
-                        f"warning: cells of {name!r} that are none of the job's classes count as {told}"
-                    )
+        column = table.stored.get(column_name(name))
+        # With boxes, each row has a tensor of classes.
+        parts = [column] if isinstance(column, torch.Tensor) else column if isinstance(column, list) else []
+        rows: list[int] = []
+        for at, cells in enumerate(parts):
+            if isinstance(cells, torch.Tensor) and (found := cells == len(names)).any():
+                cells[found] = names.index("") if "" in names else 0
+                rows += found.nonzero()[:, 0].tolist() if cells is column else [at] * int(found.sum())
+        if rows:
+            table.unlisted_cells[name] = len(rows)
+            table.void_rows |= frozenset(() if "" in names else rows)
+            effect = "count as missing" if "" in names else "leave their rows without effect"
+            print(f"warning: cells of {name!r} that are none of the job's classes {effect}")  # noqa: T201 - into the job's log
     table.reads.clear()
 
 

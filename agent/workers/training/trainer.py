@@ -384,7 +384,7 @@ class Trainer:
         if self._tables is not None and job.privacy.is_dp_sgd:
             self._load_rows(code, self._tables, self._bundle)
         elif self._tables is not None:
-            table = self._with_alarms(self._tables[0], self._bundle)
+            table = self._with_alarms(self._tables[0].without_void_rows(), self._bundle)
             if (load := code.function("load")) is None:
                 self._loaded = table, self._tables[1]
             else:

@@ -74,7 +74,7 @@ def judge_rows(reply: RowDryRunReply) -> tuple[CheckResult, str]:
         faults.append(f"load leaves out all {rows}")
     if reply.unlisted_cells:
         cells = f"{reply.unlisted_cells} cells of {reply.unlisted_columns}"
-        faults.append(f"{cells} are none of the job's classes, and count as blank or the first")
+        faults.append(f"{cells} are none of the job's classes, and count as blank, or their rows have no effect")
     if faults:
         return CheckResult.FAILED, "; ".join(faults)
     left_out = f"; load leaves out {reply.left_out}" if reply.left_out else ""

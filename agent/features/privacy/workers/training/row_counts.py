@@ -86,7 +86,7 @@ def count_predicted_rows(
     with suppress(*ROW_ERRORS):
         answer(first)
     state.restore()
-    answers = (partial(answer, table.row(row)) for row in counted_rows(table))
+    answers = (partial(answer, table.row(row)) for row in table.usable(counted_rows(table)))
     return _count_answers(answers, len(entry.classes), state)
 
 

@@ -65,7 +65,7 @@ class RowSamples:
     def with_rows(self, rows: Iterable[int], *, is_strict: bool = False) -> list[tuple[int, Pair]]:
         """As ``of``, with the row of each sample."""
         state, found = SavedState(self._load), []
-        for row in rows:
+        for row in self.table.usable(rows):
             try:
                 data = self._load(self.table.row(row))
                 if (count := count_of(data)) > 1 and is_strict:

@@ -45,6 +45,7 @@ class TrainerSteps(PrivateSteps):
         if table.is_by_person:
             persons = rows_by_person(table)
             rows = sorted(row for drawn in rows for row in persons[drawn])
+        rows = table.usable(rows)
         shard_files.write_shard(table.take(rows), path)
         return len(rows)
 

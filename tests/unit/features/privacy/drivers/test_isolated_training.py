@@ -194,7 +194,16 @@ def load(table):
     assert values.tolist() == parse(site.base.read_bytes()).values.tolist()
     assert (made.counts.rows, made.counts.actual) == (0, (0, 0))
     assert "counts as blank" in site.log()
-    assert "none of the job's classes count as the first" in site.log()
+    assert "none of the job's classes leave their rows without effect" in site.log()
+
+
+@pytest.mark.parametrize("privacy", [SHARDS, SITE])
+async def test_a_row_with_an_unlisted_class_reaches_no_training(site: Site, privacy: Privacy) -> None:
+    (site.folder / "rows.csv").write_text("row,ill\n" + "".join(f"{n},{'ab?'[n % 3]}x\n" for n in range(ROWS)))
+    source = "def train(model, data):\n    model.weight.data[0] = data[0].sum(0)\n"
+    await site.begin(source, privacy, classes=(Classes("ill", ("ax", "bx")),))
+    _, values = await site.train()
+    assert {row % 3 for row in np.flatnonzero(values).tolist()} == {0, 1}, site.log()
 
 
 async def test_held_out_rows_do_not_reach_the_update(site: Site) -> None:
