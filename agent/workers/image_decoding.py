@@ -1,8 +1,8 @@
 """Decodes pictures with Pillow, in the same way for data sets and for every kind of model.
 
 A picture is turned upright as its EXIF tag says. ``plain`` then gives its colours as transformers and torchvision read
-them: palettes and CMYK become RGB, and transparency is dropped. Unlike there, 16 bits are reduced to their upper 8, and
-not clipped.
+them: palettes and CMYK become RGB. Unlike there, 16 bits are reduced to their upper 8, and not clipped, and a
+transparent picture is put on white: the colour of its transparent pixels is arbitrary, and usually black.
 """
 
 import io
@@ -145,6 +145,10 @@ def check_range(image: Image.Image) -> None:
 def plain(image: Image.Image, mode: str = "RGB") -> Image.Image:
     """Return a decoded picture with 8 bits a channel, as ``RGB`` or ``L``; raises as ``check_range``."""
     check_range(image)
-    if image.mode == "P":  # Pillow warns if it drops the transparency of a palette in one step
-        image = image.convert("RGBA")
+    if image.has_transparency_data and not is_deep(image):
+        drawing = image if image.mode == "RGBA" else image.convert("RGBA")
+        image = Image.new("RGB", image.size, "white")
+        image.paste(drawing, mask=drawing)
+        if mode == image.mode:  # a copy would take up to 258 MB
+            return image
     return image.convert(mode)

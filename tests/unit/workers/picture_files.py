@@ -27,6 +27,15 @@ def _on_side(pixels: np.ndarray) -> Image.Image:
 
 
 _TEXT_AS_RESOLUTION = struct.pack("<HHI4s", 0x011A, 2, 4, b"abc\0")
+_BLACK, _INK = Image.new("L", _GREY.size), Image.fromarray(255 - PIXELS)
+_BLACK_PALETTE = _INK.copy()
+_BLACK_PALETTE.putpalette(bytes(3 * 256))
+DRAWINGS = {
+    "alpha": saved(Image.merge("RGBA", [_BLACK] * 3 + [_INK])),
+    "grey and alpha": saved(Image.merge("LA", [_BLACK, _INK])),
+    "palette with alpha": saved(_BLACK_PALETTE, transparency=bytes(range(256))),
+}
+"""Black ink on nothing, which gives the picture on white."""
 FILES = {
     "grey": saved(_GREY),
     "16 bits": saved(Image.fromarray(_DEEP)),
@@ -35,9 +44,9 @@ FILES = {
     "16 bits in TIFF": saved(Image.fromarray(_DEEP), "TIFF"),
     "16 bits in big-endian TIFF": saved(Image.fromarray(_DEEP.astype(">u2")), "TIFF"),
     "16 bits in PGM": saved(Image.fromarray(_DEEP), "PPM"),
-    "alpha": saved(Image.merge("RGBA", [_GREY] * 4)),
-    "grey and alpha": saved(Image.merge("LA", [_GREY] * 2)),
-    "palette": saved(_GREY.convert("P"), transparency=bytes(range(256))),
+    **DRAWINGS,
+    "opaque alpha": saved(_GREY.convert("RGBA")),
+    "palette": saved(_GREY.convert("P")),
     "GIF": saved(_GREY, "GIF"),
     "CMYK": saved(_GREY.convert("CMYK"), "TIFF"),
     "WebP": saved(_GREY.convert("RGB"), "WEBP", lossless=True),

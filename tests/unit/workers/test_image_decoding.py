@@ -10,7 +10,7 @@ from agent.features.pipelines.workers.images import pixel_values
 from agent.foundation.errors import UsageError
 from agent.workers.data.images.image_files import COLOUR, decode
 from agent.workers.runtime.code_values import read_value, write_value
-from tests.unit.workers.picture_files import FILES, FLOATS, PIXELS
+from tests.unit.workers.picture_files import DRAWINGS, FILES, FLOATS, PIXELS
 
 UNCHANGED = {
     "size": {"width": 40, "height": 24},
@@ -36,8 +36,7 @@ def test_a_data_set_and_a_trained_model_get_the_pixels(kind):
     assert np.array_equal(found >> 8 if "16" in kind else found, [PIXELS] * 3)
 
 
-@every_kind
-@pytest.mark.filterwarnings("ignore:Palette images")
+@pytest.mark.parametrize("kind", [kind for kind in FILES if kind not in DRAWINGS])
 def test_the_code_of_a_model_gets_the_pixels_whenever_it_converts_them(kind):
     image = read_value("image", FILES[kind], "image")
     assert np.array_equal(ImageOps.exif_transpose(image.convert("RGB")).getchannel(0), PIXELS)
