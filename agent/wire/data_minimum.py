@@ -13,7 +13,7 @@ class Minimum(Struct):
     rows: Counter = 0
     persons: Counter = 0
     person: Annotated[str, AtMost(200)] = ""
-    """The column by which persons are counted; empty if they need not be."""
+    """The dataset's ``person``: the column by which persons are counted, and held out."""
 
 
 NO_MINIMUM = Minimum()

@@ -45,9 +45,9 @@ class DatasetSection(Struct):
     the name of a sheet. Empty: the only table or sheet."""
 
     person: Annotated[str, LengthLimit(200)] = setting("", DELEGATED, stricter=operator.ne)
-    """The column, or field of collected requests, that identifies a person, such as `patient`. It can be a job's
-    `group_column`, and `atoll dataset forget NAME --person KEY` finds samples by it; see
-    docs/compliance/erasure.md."""
+    """The column, or field of collected requests, that identifies a person, such as `patient`. A person's rows are
+    held out together. It can be a job's `group_column`, and `atoll dataset forget NAME --person KEY` finds samples by
+    it; see docs/compliance/erasure.md."""
 
     holdout: Annotated[float, Between(0.01, 0.9)] = setting(0.1, DELEGATED)
     """Share of the rows that models are evaluated on, and not trained on. IDX files of test images, or a subdirectory
@@ -178,9 +178,7 @@ class DatasetSection(Struct):
 
         has_floor = self.privacy.is_set
         needs_approval = self.code == "approved"
-        minimum = Minimum(
-            self.privacy.rows_min, self.privacy.persons_min, self.person if self.privacy.persons_min else ""
-        )
+        minimum = Minimum(self.privacy.rows_min, self.privacy.persons_min, self.person)
         return LocalData(
             str(self.path),
             self.query,

@@ -54,6 +54,13 @@ def split_by_group(data: LocalData, groups: Sequence[str]) -> tuple[torch.Tensor
     return own[places[own] >= held], own[places[own] < held]
 
 
+def group_by_person(persons: Sequence[str]) -> list[str]:
+    """Return each row's group: its person, or else the row alone. There are none unless rows name several persons."""
+    if len(set(persons) - {""}) < ROWS_MIN:
+        return []
+    return [person or f"\0{row}" for row, person in enumerate(persons)]
+
+
 def split_by_person(data: LocalData, persons: Sequence[str]) -> tuple[torch.Tensor, torch.Tensor]:
     """As ``split_by_group``, but nobody's number of rows decides another person's side. Rows of nobody are left out."""
     known = sorted(set(persons) - {""})

@@ -38,6 +38,7 @@ from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.errors import DatasetUnreadable, SamplesUnfit
 from agent.workers.data.holdout import (
     ROWS_MIN,
+    group_by_person,
     split_as_given,
     split_by_chance,
     split_by_group,
@@ -105,6 +106,7 @@ def read_local_data(
     is_for_recipe: bool = False,
     is_lenient: bool = False,
     is_by_person: bool = False,
+    keeps_persons: bool = True,
     advanced: Callable[[float], object] = lambda _: None,
     rows: JobRows | None = None,
 ) -> tuple[ColumnTable, ColumnTable]:
@@ -123,6 +125,8 @@ def read_local_data(
         is_for_recipe: refuse labels of IDX files that the shipped recipes do not know.
         is_lenient: a cell that does not fit counts as missing, and a line or image that does not is left out.
         is_by_person: noise protects the groups. A row without one is left out, as it could belong to any of them.
+        keeps_persons: without ``time_column`` and ``group_column``, the data set's persons are held out whole. Not if
+            ``is_lenient``: noise for rows would not hide one that moves all rows of another person to the other side.
         advanced: called with the share of a folder's files that have been read.
         rows: those of an earlier reading for the same job; it learns those of the first. Only a job is refused the
             columns whose values would change.
@@ -135,6 +139,7 @@ def read_local_data(
         form = format_of(path, wants_paths=wants_paths)
         # The persons of a folder are in no column, so any name will do for them.
         _check_fit(data, form, time_column, FOLDER if is_by_person else group_column)
+        keeps_persons = keeps_persons and not (is_lenient or is_by_person or time_column or group_column)
         if form is Format.IDX:
             tables = _idx_tables(data, rows, is_for_recipe=is_for_recipe)
         elif path.is_dir():
@@ -156,7 +161,9 @@ def read_local_data(
                 collected=Path(data.samples) if data.samples else None,
                 collected_origin=Path(data.samples_origin) if data.samples_origin else None,
             )
-            tables = _folder_tables(data, folder, group_column, rows, is_by_person=is_by_person)
+            tables = _folder_tables(
+                data, folder, group_column, rows, is_by_person=is_by_person, keeps_persons=keeps_persons
+            )
         else:
             tables = _file_tables(
                 data,
@@ -168,6 +175,7 @@ def read_local_data(
                 rows,
                 is_lenient=is_lenient,
                 is_by_person=is_by_person,
+                keeps_persons=keeps_persons,
             )
     except (OSError, EOFError, zlib.error) as error:  # the last two: damaged gzip
         raise DatasetUnreadable(
@@ -200,7 +208,13 @@ def _idx_tables(data: LocalData, rows: JobRows | None, *, is_for_recipe: bool) -
 
 
 def _folder_tables(
-    data: LocalData, folder: "Folder", group_column: str, rows: JobRows | None, *, is_by_person: bool
+    data: LocalData,
+    folder: "Folder",
+    group_column: str,
+    rows: JobRows | None,
+    *,
+    is_by_person: bool,
+    keeps_persons: bool,
 ) -> tuple[ColumnTable, ColumnTable]:
     """Split a folder's samples into those to train on and those held out."""
     samples = folder.samples
@@ -208,6 +222,8 @@ def _folder_tables(
     if is_by_person:
         groups = persons
         first_split = partial(_folder_rows, data, samples, "", persons)
+    elif keeps_persons and (groups := group_by_person(persons)):
+        first_split = partial(_folder_rows, data, samples, "", groups=groups)
     else:
         groups = [sample.group if group_column else sample.pair or str(sample.file) for sample in samples]
         first_split = partial(_folder_rows, data, samples, group_column)
@@ -286,7 +302,13 @@ def _format_for_job(path: Path, form: Format, classes: Mapping[str, Sequence[str
     return format_of_files(files, wants_paths=True) if may_want_paths else form
 
 
-def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str, persons: Sequence[str] = ()) -> Rows:
+def _folder_rows(
+    data: LocalData,
+    samples: Sequence[Sample],
+    group_column: str,
+    persons: Sequence[str] = (),
+    groups: Sequence[str] = (),
+) -> Rows:
     """Hold out the folder's own images for validation, or else those for testing, or else some by their names."""
     splits: dict[str, list[int]] = {TRAIN: [], VAL: [], TEST: []}
     is_split = any(file.split == TRAIN for file in samples)
@@ -300,8 +322,8 @@ def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str, 
         return split_as_given(data, trained, held)
     if persons:
         return split_by_person(data, persons)
-    if group_column:
-        return split_by_group(data, [file.group for file in samples])
+    if groups or group_column:
+        return split_by_group(data, groups or [file.group for file in samples])
     if len({file.pair for file in samples}) >= ROWS_MIN * data.parts:
         return split_by_group(data, [file.pair for file in samples])
     return split_by_chance(data, [Random(file.file.as_posix()).random() for file in samples])  # noqa: S311 - not a secret
@@ -327,15 +349,21 @@ def _file_tables(
     *,
     is_lenient: bool,
     is_by_person: bool,
+    keeps_persons: bool,
 ) -> tuple[ColumnTable, ColumnTable]:
     path, job_rows = Path(data.path), of_job or JobRows(data)
     files = _selected_cells(data, form, classes, job_rows, is_lenient=is_lenient)
     random, count = Random(0), sum(cells.count for cells in files)  # noqa: S311 - not a secret
     groups = _groups_of_files(files, group_column, is_lenient=is_lenient) if group_column else None
     person = group_column if is_by_person else data.minimum.person
-    persons = _persons_of_rows(files, person) if person else []
+    # Original data need not have the key of the samples, and a job that has trained without the column goes on.
+    is_first_use = keeps_persons and of_job is not None and not (data.hidden or of_job.has_trained)
+    is_needed = is_by_person or bool(data.minimum.persons) or is_first_use
+    persons = _persons_of_rows(files, person, is_needed=is_needed) if person else []
     if is_by_person:
         groups = persons
+    elif keeps_persons:
+        groups = group_by_person(persons) or None
     columns, skipped = _joined_columns(data, files, classes, types, time_column, is_lenient=is_lenient)
     infos = [
         ColumnInfo(name, column.kind, column.caveat, is_like_cell=is_value(name), notation=column.notation)
@@ -381,8 +409,13 @@ def _groups_of_files(files: Sequence[Cells], column: str, *, is_lenient: bool) -
     return [group for cells in files for group in _groups(cells, column, is_lenient=is_lenient)]
 
 
-def _persons_of_rows(files: Sequence[Cells], column: str) -> list[str]:
-    return [_person_key(group) for cells in files for group in _groups(cells, column, is_lenient=True)]
+def _persons_of_rows(files: Sequence[Cells], column: str, *, is_needed: bool) -> list[str]:
+    """Unless the column ``is_needed``, the rows of a file without it name nobody."""
+    persons: list[str] = []
+    for cells in files:
+        is_read = is_needed or column_name(column) in map(column_name, cells.names)
+        persons += map(_person_key, _groups(cells, column, is_lenient=True)) if is_read else [""] * cells.count
+    return persons
 
 
 def _joined_columns(

@@ -271,7 +271,7 @@ class StatisticsContribution:
         # Original data beside samples need not have the key that requests have.
         has_key = bound.person and (not bound.collect or bound.path.is_relative_to(self._settings.samples_dir))
         persons = max(data.minimum.persons, CELL_ROWS_MIN if has_key else 0)
-        data = replace(data, minimum=replace(data.minimum, persons=persons, person=bound.person))
+        data = replace(data, minimum=replace(data.minimum, persons=persons))
         async with self._reading:
             if is_outdated(bound.path, bound.residency):
                 found: DataSums | SumsFailed = SumsFailed(OUTDATED, OUTDATED)

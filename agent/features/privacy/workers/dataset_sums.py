@@ -39,7 +39,7 @@ from agent.wire.messagepack_codec import unpack
 from agent.wire.statistics_messages import COLUMN_CHARS_MAX, DESCRIBED_COLUMNS_MAX, ColumnSums, DataSums
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.label_encoding import LabelEncoder
-from agent.workers.data.local_data import GroupColumnUnsuitable, read_local_data
+from agent.workers.data.local_data import read_local_data
 from agent.workers.data.persons import is_enough
 from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine
@@ -154,6 +154,7 @@ def _table_reader(
         group_column=request.group_column,
         is_lenient=bool(request.epsilon),
         is_by_person=bool(request.group_column),
+        keeps_persons=False,  # the order of the rows decides which of a person's is counted, and must never change
     )
 
 
@@ -183,12 +184,7 @@ def _counted_tables(
 ) -> tuple[Sequence[ColumnTable], Minimum]:
     """Return the rows that count, and their minimum. Unless persons are demanded, the data need not name any."""
     needs_persons, of_rows = data.minimum.persons or request.group_column, Minimum(data.minimum.rows)
-    try:
-        tables = read(data)
-    except GroupColumnUnsuitable:
-        if needs_persons:
-            raise
-        return read(replace(data, minimum=of_rows)), of_rows
+    tables = read(data)
     if not needs_persons and not any(any(table.persons) for table in tables):
         return tables, of_rows
     minimum = replace(data.minimum, persons=max(data.minimum.persons, CELL_ROWS_MIN))

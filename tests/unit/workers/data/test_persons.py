@@ -1,12 +1,15 @@
 """Which rows are one person's, and what jobs and statistics make of too few."""
 
 from dataclasses import replace
+from itertools import product
+from pathlib import Path
 
 import pytest
 import torch
 from PIL import Image
 from torch.utils.data import DataLoader, TensorDataset
 
+from agent.config.sections.datasets import DatasetSection
 from agent.features.privacy.logic.data_statistics.disclosure import describe
 from agent.features.privacy.logic.data_statistics.request import StatisticsRequest
 from agent.features.privacy.logic.data_statistics.sums import Totals
@@ -16,7 +19,7 @@ from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.data_minimum import Minimum
 from agent.workers.data.data_use import read_for_job
 from agent.workers.data.job_rows import JobRows
-from agent.workers.data.local_data import read_local_data
+from agent.workers.data.local_data import GroupColumnUnsuitable, read_local_data
 from agent.workers.data.persons import count_units, require_minimum, rows_by_person
 from agent.workers.data.samples import count_samples
 
@@ -45,6 +48,41 @@ def test_the_number_of_a_persons_rows_changes_neither_the_sizes_nor_who_is_held_
     readings = [read_local_data(visits(tmp_path, PATIENTS + [key] * 50), {}, **BY_PERSON) for key in PATIENTS]
     assert len({frozenset(held.persons) for _, held in readings}) == 1
     assert {tuple(map(count_units, tables)) for tables in readings} == {(18, 2)}
+
+
+@pytest.mark.parametrize("is_job", [True, False])
+def test_the_persons_of_a_dataset_are_held_out_whole_and_rows_of_nobody_are_kept(tmp_path, is_job):
+    path = Path(visits(tmp_path, [*PATIENTS, "p1", ""] * 5).path)
+    data = DatasetSection(path=path, holdout=0.3, person="Patient").local_data()
+    trained, held = read_for_job(data, CodeBundle("", ()), is_recipe=False) if is_job else read_local_data(data, {})
+    assert set(trained.persons) & set(held.persons) <= {""}
+    assert trained.count + held.count == 110
+    assert abs(held.count - 33) <= 5
+
+
+def test_persons_do_not_divide_a_time_series_a_single_person_or_rows_with_noise(tmp_path):
+    for patients, options in ((PATIENTS, {"time_column": "row"}), (PATIENTS, {"is_lenient": True}), (["P1", ""], {})):
+        data = visits(tmp_path, patients * 10)
+        held = [read_local_data(one, {}, **options)[1] for one in (data, replace(data, **BESIDE_SAMPLES))]
+        assert held[0]["row"].tolist() == held[1]["row"].tolist()
+
+
+def test_a_new_job_needs_the_column_of_persons_unless_it_is_the_key_of_samples(tmp_path):
+    data = visits(tmp_path, PATIENTS, minimum=Minimum(person="customer"))
+    with pytest.raises(GroupColumnUnsuitable, match="the dataset's setting person"):
+        read_for_job(data, CodeBundle("", ()), is_recipe=False)
+    assert read_for_job(replace(data, hidden="customer"), CodeBundle("", ()), is_recipe=False)[0].count == 18
+
+
+def test_the_pictures_of_a_datasets_person_are_held_out_together(tmp_path):
+    for patient, number in product(PATIENTS[:6], range(4)):
+        (path := tmp_path / f"{'ab'[number % 2]}/{patient}/{patient}-{number}.png").parent.mkdir(
+            parents=True, exist_ok=True
+        )
+        Image.new("L", (4, 4)).save(path)
+    data = LocalData(str(tmp_path), holdout=0.3, minimum=Minimum(person="patient"))
+    trained, held = read_local_data(data, {"label": ["a", "b"]})
+    assert (len(set(trained.persons)), len(set(held.persons)), held.count) == (4, 2, 8)
 
 
 def test_a_trial_evaluates_on_all_rows_of_the_persons_that_its_training_holds_out(tmp_path):
