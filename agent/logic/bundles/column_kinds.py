@@ -26,6 +26,7 @@ DIGITS, FRACTIONS, TIMES, CODES = "digits", "fractions", "times", "codes"
 SERIAL_DATES, SPELLINGS, OTHER_FILES = "serial dates", "spellings", "other files"
 DAMAGED_FILES: Final = "damaged files"
 THOUSANDS: Final = "thousands"
+UNKNOWN_CELLS: Final = "unknown cells"
 FLOAT32_EXACT_MAX: Final = 1 << 24
 """float32 holds all integers up to this one."""
 TYPE_NEEDED: Final = "TypeNeeded"
@@ -42,6 +43,10 @@ _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
     SPELLINGS: ("cells that differ only in zeros become one class; if they mean two, list both in classes", ""),
     THOUSANDS: (
         "only other columns suggest that its marks separate thousands; set decimal in the dataset's settings",
+        "",
+    ),
+    UNKNOWN_CELLS: (
+        "it has errors such as #DIV/0!, or formulas that were never calculated; mend and save it in a spreadsheet",
         "",
     ),
     OTHER_FILES: ("files of other formats in its directory are left out; convert those that are samples", ""),

@@ -1,6 +1,7 @@
 """Collects the cells of a table by column, before it is known what they mean."""
 
 from array import array
+from collections import defaultdict
 from collections.abc import Sequence
 from hashlib import blake2b
 from itertools import compress
@@ -36,6 +37,8 @@ class Cells:
         """False if characters outside ASCII may have been decoded wrongly."""
         self.opaque: set[int] = set()
         """Columns of bytes, written in hexadecimal: they are text, even if they have only digits."""
+        self.unknown = defaultdict[int, set[int]](set)
+        """By column, the lines or rows in which a workbook has an error, or a formula without its result."""
         self.skipped: list[str] = []
         """Lines that were left out, each with what is wrong; for this site only."""
         self.rows_packed = max(1, CELLS_UNPACKED_MAX // max(1, len(names)))
@@ -79,6 +82,11 @@ class Cells:
                 if some.any()
             ]
         self.keys, self._numbers = (array("Q", compress(numbers, is_kept)) for numbers in (self.keys, self._numbers))
+
+    def find_unknown(self, column: int) -> int | None:
+        """Return the index of the first row that is ``unknown`` in a column; rows that were left out do not count."""
+        numbers = self.unknown.get(column)
+        return next((row for row, number in enumerate(self._numbers) if number in numbers), None) if numbers else None
 
     def place(self, row: int) -> str:
         """Describe where the row with this index is: ``visits.csv line 7``."""

@@ -38,6 +38,7 @@ from agent.logic.bundles.column_kinds import (
     TEXT,
     THOUSANDS,
     TIMES,
+    UNKNOWN_CELLS,
     column_name,
     explain_caveat,
 )
@@ -133,7 +134,7 @@ def columns_of(
     ]
     settled = {readings[0] for readings in fitting if len(readings) == 1}
     columns: dict[str, Typed] = {}
-    for name, parts, readings in zip(names, cells.columns, fitting, strict=True):
+    for at, (name, parts, readings) in enumerate(zip(names, cells.columns, fitting, strict=True)):
         if UNNAMED.fullmatch(name):
             continue
         if name in columns:
@@ -145,6 +146,8 @@ def columns_of(
             is_exact = wanted.get(name) == EXACT
             column = _Source(cells, name, parts, "" if is_exact else wanted.get(name, ""), is_exact, is_lenient)
             columns[name] = _infer_column(column, readings, settled, time_column)
+        if not is_lenient and (row := cells.find_unknown(at)) is not None:
+            columns[name] = _refuse(columns[name], name, cells.place(row), UNKNOWN_CELLS)
         parts.clear()
     if may_have_total and not is_lenient:
         _check_total(cells, [typed.values for typed in columns.values()])
@@ -168,9 +171,14 @@ def _infer_column(
     if is_lenient and column.wanted and typed.kind == EMPTY:
         typed = replace(typed, kind=DATES if column.wanted.endswith("date") else NUMBERS)
     if not is_lenient and _are_thousands_doubtful(column, readings, chosen):
-        what, why = f"cannot read column {column.name!r} in {column.cells.source}", explain_caveat(THOUSANDS, "")[0]
-        typed = replace(typed, caveat=THOUSANDS, refusal=ColumnUnclear(what, why=why))
+        typed = _refuse(typed, column.name, column.cells.source, THOUSANDS)
     return _note_stated(typed, column.cells, is_lenient=is_lenient)
+
+
+def _refuse(typed: Typed, name: str, place: object, caveat: str) -> Typed:
+    """Give a column a caveat that the site's operator has to settle."""
+    refusal = ColumnUnclear(f"cannot read column {name!r} in {place}", why=explain_caveat(caveat, name)[0])
+    return replace(typed, caveat=caveat, refusal=refusal)
 
 
 def written_cells(cells: Cells, name: str) -> list[str] | None:

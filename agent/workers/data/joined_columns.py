@@ -22,14 +22,14 @@ def _column(name: str, original: Typed | None, samples: Typed | None) -> Typed:
         what = f"the {'samples' if original else 'original data'} lack the column {name!r}"
         return Typed(ColumnUnclear(what, mend="use only columns that both have; label_column names the samples' label"))
     kinds = {original.kind, samples.kind} - {EMPTY} or {EMPTY}
+    caveat, refusal = original.caveat or samples.caveat, original.refusal or samples.refusal
     match original.values, samples.values:
         case (ColumnUnclear() as unclear, _) | (_, ColumnUnclear() as unclear):
             return Typed(unclear)
         case torch.Tensor() as first, torch.Tensor() as second if len(kinds) == 1:
-            caveat, refusal = original.caveat or samples.caveat, original.refusal or samples.refusal
             return Typed(torch.cat([first, second]), kinds.pop(), caveat, notation=original.notation, refusal=refusal)
         case list() as texts, list() as more:
-            return Typed([*map(str, texts), *map(str, more)])
+            return Typed([*map(str, texts), *map(str, more)], caveat=caveat, refusal=refusal)
         case _:
             what = f"column {name!r} has {original.kind} in the original data, but {samples.kind} in the samples"
             return Typed(ColumnUnclear(what, mend="correct the cells, or name its type under types in the job file"))

@@ -1,20 +1,23 @@
 """Reads a table from a sheet of an Excel or OpenDocument workbook, with calamine.
 
 Numbers stay as they are stored, whatever format the sheet shows them in. The other cells become the text that a CSV
-file would have.
+file would have. Errors and formulas without a result are empty cells, for which jobs are refused their columns.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import date, time, timedelta
 from itertools import islice
 from pathlib import Path
 
-from python_calamine import CalamineSheet, CalamineWorkbook, SheetTypeEnum, SheetVisibleEnum
+from python_calamine import CalamineSheet, CalamineWorkbook, CellError, CellErrorType, SheetTypeEnum, SheetVisibleEnum
 
 from agent.logic.bundles.delimited_layout import LINES_LOOKED_AT, layout_of
 from agent.workers.data.column_buffer import Cell, Cells
 from agent.workers.data.errors import DatasetUnreadable
+from agent.workers.data.uncalculated_formulas import find_uncalculated
 from agent.workers.sandbox.library_aborts import abort_reported_as
+
+Value = float | str | date | time | timedelta | CellError
 
 SHEETS_SHOWN = 10
 _NAME_IT = 'name the sheet in the configuration of the dataset: query = "NAME"'
@@ -34,7 +37,8 @@ def read_workbook(path: Path, wanted: str) -> Cells:
     try:
         # By its content: given a path, calamine trusts the suffix.
         with abort_reported_as(too_large), path.open("rb") as file, CalamineWorkbook.from_filelike(file) as workbook:
-            return _cells(path, _sheet(path, workbook, wanted))
+            sheet = _sheet(path, workbook, wanted)
+            return _cells(path, sheet, find_uncalculated(file, sheet.name))
     except (DatasetUnreadable, MemoryError, KeyboardInterrupt):
         raise
     except BaseException as error:  # noqa: BLE001 - a panic in Rust is no Exception
@@ -59,8 +63,9 @@ def _sheet(path: Path, workbook: CalamineWorkbook, wanted: str) -> CalamineSheet
     raise _bad(path, f"{fault}; the sheets are {listed}", _NAME_IT)
 
 
-def _cells(path: Path, sheet: CalamineSheet) -> Cells:
-    first = [(at, [_shown(cell) for cell in row]) for at, row in islice(_filled_rows(sheet), LINES_LOOKED_AT)]
+def _cells(path: Path, sheet: CalamineSheet, uncalculated: Iterable[tuple[int, int]]) -> Cells:
+    shown = ((at, [_shown(cell) for cell in row]) for at, row in _filled_rows(sheet))
+    first = [*islice(((at, row) for at, row in shown if any(row)), LINES_LOOKED_AT)]
     if (layout := layout_of(first)) is None:
         raise _bad(
             path,
@@ -71,15 +76,24 @@ def _cells(path: Path, sheet: CalamineSheet) -> Cells:
     for number, row in _filled_rows(sheet):
         if number > layout.lines:
             cells.add([_cell(cell) for cell in row], number)
+            for at, cell in enumerate(row):
+                if isinstance(cell, CellError) and cell.type != CellErrorType.NA:  # #N/A says that a value is missing
+                    cells.unknown[at].add(number)
+    _, left = sheet.start or (0, 0)
+    for number, column in uncalculated:
+        cells.unknown[column - left].add(number)
     cells.pack()
     return cells
 
 
-def _filled_rows(sheet: CalamineSheet) -> Iterator[tuple[int, Sequence[float | str | date | time | timedelta]]]:
-    return ((number, row) for number, row in enumerate(sheet.iter_rows(), 1) if row.count("") < len(row))
+def _filled_rows(sheet: CalamineSheet) -> Iterator[tuple[int, Sequence[Value]]]:
+    rows = enumerate(sheet.iter_rows(preserve_errors=True), 1)
+    return ((number, row) for number, row in rows if row.count("") < len(row))
 
 
-def _cell(value: float | str | date | time | timedelta) -> Cell:
+def _cell(value: Value) -> Cell:
+    if isinstance(value, CellError):
+        return None
     if isinstance(value, bool):
         return "TRUE" if value else "FALSE"
     if isinstance(value, str):
@@ -87,7 +101,7 @@ def _cell(value: float | str | date | time | timedelta) -> Cell:
     return value if isinstance(value, int | float) else str(value)
 
 
-def _shown(value: float | str | date | time | timedelta) -> str:
+def _shown(value: Value) -> str:
     cell = _cell(value)
     return f"{cell:.15g}" if isinstance(cell, int | float) else cell or ""
 

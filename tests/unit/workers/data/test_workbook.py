@@ -1,13 +1,17 @@
 """Workbooks that openpyxl has written."""
 
+import re
 from datetime import date, datetime
 from pathlib import Path
+from zipfile import ZipFile
 
 import openpyxl
 import pytest
 
 from agent.foundation.errors import ConfigError
 from agent.logic.training.trainer_messages import LocalData
+from agent.workers.data.column_table import ColumnTable, ColumnUnclear
+from agent.workers.data.job_rows import JobRows
 from agent.workers.data.local_data import read_local_data
 
 CSV = """\
@@ -79,6 +83,47 @@ def test_one_of_several_sheets_must_be_named(expected, tmp_path: Path) -> None:
     assert columns(path, "Visits") == expected
     with pytest.raises(ConfigError, match="no sheet 'Visit' has cells"):
         columns(path, "Visit")
+
+
+def as_job(path: Path, **options) -> ColumnTable:
+    data = LocalData(str(path))
+    return read_local_data(data, {}, "row", rows=JobRows(data), **options)[0]
+
+
+@pytest.mark.parametrize("usual", [1.5, "low"])
+@pytest.mark.parametrize("cell", ["#DIV/0!", "#REF!", "=1+1"])
+def test_a_job_is_refused_a_column_with_an_error_or_an_uncalculated_formula(cell, usual, tmp_path: Path) -> None:
+    rows = [["row", "ratio", "gap"], [1, usual, "#N/A"], [2, cell, 7], [3, usual, 8], [None, None, cell]]
+    saved(path := tmp_path / "a.xlsx", rows, top=2, left=27)
+    table = as_job(path)
+    with pytest.raises(ColumnUnclear, match=r"column 'ratio' in a\.xlsx sheet 'Visits' row 4; it has errors"):
+        table["ratio"]
+    assert table["gap"].nan_to_num(-1).tolist() == [-1, 7]
+    assert len(as_job(path, is_lenient=True)["ratio"]) == 2
+
+
+@pytest.mark.parametrize(
+    ("result", "flag", "expected"),
+    [
+        ("><f>1</f><v>0</v>", "1", None),
+        ("><f>1</f><v>0</v>", "0", 0),
+        ("><f>1</f><v>2</v>", "1", 2),
+        (' t="str"><f>1</f><v/>', "0", -1),
+    ],
+)
+def test_a_stored_result_counts_unless_it_is_the_0_that_a_library_writes(
+    result, flag, expected, tmp_path: Path
+) -> None:
+    saved(tmp_path / "made.xlsx", [["row", "sum"], [1, "=1"], [2, 5], [3, 6]])
+    with ZipFile(tmp_path / "made.xlsx") as made, ZipFile(path := tmp_path / "a.xlsx", "w") as changed:
+        for name in made.namelist():
+            text = re.sub(r"><f>1</f><v ?/>|><f>1</f><v></v>", result, made.read(name).decode())
+            changed.writestr(name, text.replace('fullCalcOnLoad="1"', f'fullCalcOnLoad="{flag}"'))
+    if expected is None:
+        with pytest.raises(ColumnUnclear, match="never calculated"):
+            as_job(path)["sum"]
+    else:
+        assert as_job(path)["sum"].nan_to_num(-1).tolist() == [expected, 5]
 
 
 def test_an_error_names_the_row_as_the_sheet_numbers_it(tmp_path: Path) -> None:
