@@ -47,6 +47,11 @@ class ParquetFile:
         return read_parquet(self._view, batch_size=rows)
 
 
+def columns_by_name(batch: Any) -> dict[str, Any]:
+    """Return the columns of a record batch. ``batch[name]`` would search all names for each."""
+    return dict(zip(batch.column_names, batch.columns, strict=True))
+
+
 class _View(io.RawIOBase):
     """A file whose last bytes can be others."""
 

@@ -80,11 +80,13 @@ def _parquet(data: bytes, index: DatasetIndex, shard: Shard) -> _Values:
     from arro3.core import Array, DataType  # noqa: PLC0415 - the other formats work without it
     from arro3.io import read_parquet  # noqa: PLC0415
 
+    from agent.drivers.datasets.parquet_file import columns_by_name  # noqa: PLC0415
+
     (batch,) = read_parquet(io.BytesIO(data), batch_size=shard.samples)
     _check_count(batch.num_rows, shard)
 
     def values(positions: Sequence[int]) -> dict[str, list[Any]]:
-        taken = batch.take(Array([*map(int, positions)], DataType.int64()))
+        taken = columns_by_name(batch.take(Array([*map(int, positions)], DataType.int64())))
         return {column.name: taken[column.name].to_pylist() for column in index.columns}
 
     return values

@@ -30,6 +30,7 @@ class ColumnChecks:
         """None for a column that has had no value yet."""
         self.rounded: set[str] = set()
         """The columns with a number beyond ``FLOAT32_EXACT_MAX`` that float32 does not hold."""
+        self._spellings: dict[str, str] = {}
         self._first_places: dict[str, str] = {}
         self._rows = 0
         self._filled = Counter[str]()
@@ -65,7 +66,7 @@ class ColumnChecks:
         if len(self.kinds) == COLUMNS_MAX or len(name) > COLUMN_NAME_CHARS_MAX:
             why = f"there may be {COLUMNS_MAX:,}, with names of {COLUMN_NAME_CHARS_MAX} characters"
             raise UsageError(f"{place} has too many columns, or too long a name of one", why=why, mend=_LEAVE_OUT)
-        if twin := next((other for other in self.kinds if other.casefold() == name.casefold()), None):
+        if (twin := self._spellings.setdefault(name.casefold(), name)) != name:
             why = f"it has the column {name!r}, and there is also {twin!r}"
             raise UsageError(f"{place} does not match the rest of the data", why=why, mend="spell them alike")
         self.kinds[name] = None

@@ -15,6 +15,8 @@ TokenType = Literal["uint16", "uint32", "int32", "int64"]
 
 BLOCK_BYTES: Final = 1 << 20
 """About so much is read at once."""
+COLUMN_BYTES_MIN: Final = 8 << 10
+"""Of each column in a shard. Parquet spends some 300 bytes on a column, and as much time as on a few hundred values."""
 SAMPLE_BYTES_MAX: Final = 64 << 20
 """Twenty long novels. A file without line ends must not fill the memory."""
 PASSAGE_CHARS: Final = 4000
@@ -46,6 +48,8 @@ class Block(NamedTuple, Generic[Samples]):
     """Without compression."""
     layout: object = None
     """Only blocks with equal layouts can be in one shard."""
+    columns: int = 1
+    """Each is stored by itself, at a fixed cost for each shard."""
 
 
 @dataclass
@@ -75,9 +79,13 @@ class SampleFormat(ABC, Generic[Samples]):
     def join(self, parts: Sequence[Samples]) -> bytes:
         """Return the contents of a shard."""
 
+    def spill(self, samples: Samples) -> bytes:
+        """Return samples as a piece of a temporary file."""
+        return self.join([samples])
+
     @abstractmethod
-    def read_shard(self, data: bytes) -> Iterator[Block[Samples]]:
-        """Yield the samples that ``join`` was given."""
+    def read_spilled(self, data: bytes) -> Iterator[Block[Samples]]:
+        """Yield the samples that ``spill`` was given."""
 
     @abstractmethod
     def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:

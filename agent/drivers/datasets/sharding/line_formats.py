@@ -68,7 +68,7 @@ class _LineFormat(SampleFormat[list[bytes]]):
     def join(self, parts: Sequence[list[bytes]]) -> bytes:
         return zstandard.compress(b"\n".join(chain.from_iterable(parts)))
 
-    def read_shard(self, data: bytes) -> Iterator[Block[list[bytes]]]:
+    def read_spilled(self, data: bytes) -> Iterator[Block[list[bytes]]]:
         yield _as_block(zstandard.decompress(data).split(b"\n"))
 
 

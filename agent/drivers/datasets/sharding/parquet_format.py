@@ -6,10 +6,11 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Any, Final
 
+import zstandard
 from arro3.core import Array, DataType, Field, RecordBatch, Schema, Table
-from arro3.io import read_parquet, write_parquet
+from arro3.io import read_ipc_stream, write_ipc_stream, write_parquet
 
-from agent.drivers.datasets.parquet_file import ParquetFile
+from agent.drivers.datasets.parquet_file import ParquetFile, columns_by_name
 from agent.drivers.datasets.sharding.column_checks import ColumnChecks
 from agent.drivers.datasets.sharding.format_interface import Block, SampleFormat
 from agent.drivers.datasets.sharding.parquet_schemas import give_one_schema
@@ -35,7 +36,7 @@ class ParquetFormat(SampleFormat[Any]):
         try:
             for found in ParquetFile(file.fileno()).read_batches(BATCH_ROWS):
                 batch = self._convert(source.name, found)
-                filled = {name: batch.num_rows - batch[name].null_count for name in batch.column_names}
+                filled = {name: batch.num_rows - column.null_count for name, column in columns_by_name(batch).items()}
                 self._columns.note_file(source.name, batch.num_rows, dict.fromkeys(filled, batch.num_rows), filled)
                 rows += batch.num_rows
                 yield _as_block(batch)
@@ -49,17 +50,17 @@ class ParquetFormat(SampleFormat[Any]):
             ) from None
 
     def _convert(self, file: str, batch: Any) -> Any:
-        names, wanted = batch.column_names, self.options.columns
-        if missing := [name for name in wanted if name not in names]:
+        names, found, wanted = batch.column_names, columns_by_name(batch), self.options.columns
+        if missing := [name for name in wanted if name not in found]:
             raise UsageError(f"{file} has no column {missing[0]!r}", why=f"it has {', '.join(names):.600}")
-        if len(set(names)) < len(names):
+        if len(found) < len(names):
             raise UsageError(f"{file} has two columns of one name", mend="rename one of them")
         # pandas stores the index of a shuffled or filtered table, which is no data unless it has a name.
         if not (wanted := wanted or tuple(name for name in names if not UNNAMED.fullmatch(name))):
             raise UsageError(f"{file} has no column with a name", mend="name its columns")
         columns, fields = [], []
         for name in wanted:
-            column = batch[name]
+            column = found[name]
             kind, stored = _find_kind(column.type)
             self._columns.note_kind(name, kind, file)
             converted = column if stored == column.type else column.cast(stored)
@@ -90,9 +91,18 @@ class ParquetFormat(SampleFormat[Any]):
         write_parquet(Table.from_batches(parts), file, compression="zstd(3)")
         return file.getvalue()
 
-    def read_shard(self, data: bytes) -> Iterator[Block[Any]]:
+    def spill(self, samples: Any) -> bytes:
+        """Use Arrow's format, because a piece has too few rows for what Parquet spends on each column."""
+        file = io.BytesIO()
+        write_ipc_stream(samples, file, compression=None)
+        return zstandard.compress(file.getbuffer())
+
+    def read_spilled(self, data: bytes) -> Iterator[Block[Any]]:
         """See ``SampleFormat``."""
-        return map(_as_block, read_parquet(io.BytesIO(data)))
+        content = zstandard.decompress(data)
+        for batch in read_ipc_stream(io.BytesIO(content)):
+            # The columns share one buffer, whose whole size ``nbytes`` would count for each of them.
+            yield _as_block(batch)._replace(bytes=len(content))
 
     def index(self, shards: tuple[Shard, ...]) -> DatasetIndex:
         """See ``SampleFormat``."""
@@ -101,7 +111,7 @@ class ParquetFormat(SampleFormat[Any]):
 
 
 def _as_block(batch: Any) -> Block[Any]:
-    return Block(batch, batch.num_rows, batch.nbytes, batch.schema)
+    return Block(batch, batch.num_rows, batch.nbytes, batch.schema, batch.num_columns)
 
 
 def _may_be_long(numbers: Any) -> bool:

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from arro3.core import DataType, Field, RecordBatch, Schema
 
+from agent.drivers.datasets.parquet_file import columns_by_name
 from agent.foundation.errors import UsageError
 
 _FAMILIES: Final = (
@@ -23,13 +24,13 @@ def give_one_schema(batches: Sequence[Any]) -> list[Any]:
     Raises:
         UsageError: a column has no such type.
     """
-    fields = []
-    for name in batches[0].column_names:
-        types = (batch.schema.field(name).type for batch in batches)
+    tables, fields = [*map(columns_by_name, batches)], []
+    for name in tables[0]:
+        types = (table[name].type for table in tables)
         fields.append(Field(name, reduce(partial(_widen, name), types)))
     return [
-        RecordBatch.from_arrays([_cast(batch[field.name], field) for field in fields], schema=Schema(fields))
-        for batch in batches
+        RecordBatch.from_arrays([_cast(table[field.name], field) for field in fields], schema=Schema(fields))
+        for table in tables
     ]
 
 

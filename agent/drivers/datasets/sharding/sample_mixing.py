@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import IO, Any, Final
 
-from agent.drivers.datasets.sharding.format_interface import BLOCK_BYTES, Block, SampleFormat
+from agent.drivers.datasets.sharding.format_interface import BLOCK_BYTES, COLUMN_BYTES_MIN, Block, SampleFormat
 from agent.foundation.disk_space import FREE_BYTES_MIN, format_bytes
 from agent.foundation.errors import UsageError
 
@@ -72,7 +72,8 @@ class SampleMixer:
         block = self._take_held()
         keys = struct.unpack(f"<{block.length}Q", self._draw(8 * block.length))
         order = sorted(range(block.length), key=keys.__getitem__)
-        step = max(BLOCK_BYTES * block.length // max(block.bytes, 1), 1)
+        step_bytes = max(BLOCK_BYTES, COLUMN_BYTES_MIN * block.columns)
+        step = max(step_bytes * block.length // max(block.bytes, 1), 1)
         for start in range(0, block.length, step):
             self._pass_on(self._format.pick(block.samples, order[start : start + step]))
 
@@ -86,13 +87,13 @@ class SampleMixer:
         self._deals += 1
         for bucket, positions in zip(self._buckets, hands, strict=True):
             if positions:
-                bucket.write(self._format.join([self._format.pick(block.samples, positions).samples]))
+                bucket.write(self._format.spill(self._format.pick(block.samples, positions).samples))
 
     def _mix_buckets(self) -> None:
         for number, bucket in enumerate(self._buckets):
             with closing(SampleMixer(self._format, f"{self._seed}/{number}", self._pass_on)) as mixer:
                 for piece in bucket.read():
-                    for block in self._format.read_shard(piece):
+                    for block in self._format.read_spilled(piece):
                         mixer.add(block)
                 bucket.close()  # a site on this machine needs the room for the shards
                 mixer.finish()

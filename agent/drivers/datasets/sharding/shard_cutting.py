@@ -13,7 +13,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-from agent.drivers.datasets.sharding.format_interface import Block, SampleFormat, ShardingOptions
+from agent.drivers.datasets.sharding.format_interface import COLUMN_BYTES_MIN, Block, SampleFormat, ShardingOptions
 from agent.drivers.datasets.sharding.line_formats import JsonLinesFormat, TextFormat
 from agent.drivers.datasets.sharding.sample_mixing import SampleMixer
 from agent.drivers.datasets.sharding.source_files import SourceFile, Sources, find_sources, unreadable
@@ -76,8 +76,9 @@ class ShardCutter:
             for file in sources.train
         )
         shard_bytes = self._options.shard_bytes or _choose_shard_bytes(unpacked_bytes)
-        train = _ShardWriter(self._format, "train", shard_bytes, store)
-        val = _ShardWriter(self._format, "val", max(shard_bytes, VAL_SHARD_BYTES_MIN), store)
+        column_bytes = 0 if self._options.shard_bytes else COLUMN_BYTES_MIN
+        train = _ShardWriter(self._format, "train", shard_bytes, column_bytes, store)
+        val = _ShardWriter(self._format, "val", max(shard_bytes, VAL_SHARD_BYTES_MIN), column_bytes, store)
         held_out = iter(()) if sources.val else _choose_held_out(self._options.holdout, unpacked_bytes)
         with self._mixing(train) as add_train, self._mixing(val) as add_val:
             for block in self._read(sources.val):  # first, because it is small, and may well differ from the rest
@@ -126,8 +127,12 @@ def write_shards(path: Path, options: ShardingOptions, folder: Path) -> DatasetI
 class _ShardWriter:
     """Collects the samples of one role into shards."""
 
-    def __init__(self, format_: SampleFormat[Any], role: Role, shard_bytes: int, store: Store) -> None:
-        self._format, self._shard_bytes, self._store = format_, shard_bytes, store
+    def __init__(
+        self, format_: SampleFormat[Any], role: Role, shard_bytes: int, column_bytes: int, store: Store
+    ) -> None:
+        """A shard has ``shard_bytes``, or ``column_bytes`` for each column if that is more."""
+        self._format, self._store = format_, store
+        self._shard_bytes, self._column_bytes = shard_bytes, column_bytes
         self.role: Role = role
         self._shards: list[Shard] = []
         self._parts: list[Any] = []
@@ -136,11 +141,12 @@ class _ShardWriter:
 
     def add(self, block: Block[Any]) -> None:
         start, stop = 0, block.length
+        shard_bytes = max(self._shard_bytes, self._column_bytes * block.columns)
         if self._parts and block.layout != self._layout:
             self._flush()
         while start < stop:
             sample_bytes = max(block.bytes / block.length, 1.0)
-            fitting = int((self._shard_bytes - self._bytes) / sample_bytes)
+            fitting = int((shard_bytes - self._bytes) / sample_bytes)
             if self._parts and fitting < 1:
                 self._flush()
                 continue

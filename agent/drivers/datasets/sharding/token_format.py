@@ -87,7 +87,7 @@ class TokenFormat(SampleFormat[bytes]):
         """See ``SampleFormat``."""
         return b"".join(parts)
 
-    def read_shard(self, data: bytes) -> Iterator[Block[bytes]]:
+    def read_spilled(self, data: bytes) -> Iterator[Block[bytes]]:
         """See ``SampleFormat``."""
         yield self._as_block(data)
 

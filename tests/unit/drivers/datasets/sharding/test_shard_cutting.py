@@ -347,6 +347,15 @@ def test_the_index_names_the_columns_whose_long_numbers_float32_would_round(data
     assert [column.name for column in index.columns if column.needs_type] == ["Wagon", "debt", "at"]
 
 
+def test_many_columns_take_about_as_much_room_as_few(data):
+    sizes = []
+    for count in (8, 400):
+        columns = np.random.default_rng(1).random((count, 200_000 // count))
+        write(data, {"a.parquet": pa.table({f"c{at}": column for at, column in enumerate(columns)})})
+        sizes.append(ShardCutter(data, ShardingOptions()).cut(lambda *_: None).bytes)
+    assert sizes[1] < 1.5 * sizes[0]
+
+
 def test_the_index_that_pandas_has_stored_is_left_out_unless_it_has_a_name(data):
     shuffled = pd.DataFrame({"id": range(200), "age": 30}).sample(frac=1, random_state=0)
     for table in (shuffled, shuffled.set_index("id", append=True)):
