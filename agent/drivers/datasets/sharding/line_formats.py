@@ -12,6 +12,7 @@ from typing import Any, Final
 import orjson
 import zstandard
 
+from agent.drivers.datasets.sharding.chat_checks import check_chat
 from agent.drivers.datasets.sharding.column_checks import ColumnChecks
 from agent.drivers.datasets.sharding.format_interface import (
     BLOCK_BYTES,
@@ -150,6 +151,8 @@ class JsonLinesFormat(_LineFormat):
                     columns.note_kind(key, kind, place)
                 if kind in ("integer", "number") and abs(value) > FLOAT32_EXACT_MAX:
                     columns.note_numbers(key, [value])
+                elif kind == "nested":
+                    check_chat(place, key, value)
                 (filled if kind else nulls)[key] += 1
             rows += 1
             yield (text if text and not wanted else json.dumps(record, ensure_ascii=False)).encode()

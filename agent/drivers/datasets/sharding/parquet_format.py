@@ -11,6 +11,7 @@ from arro3.core import Array, DataType, Field, RecordBatch, Schema, Table
 from arro3.io import read_ipc_stream, write_ipc_stream, write_parquet
 
 from agent.drivers.datasets.parquet_file import ParquetFile, columns_by_name
+from agent.drivers.datasets.sharding.chat_checks import check_chat
 from agent.drivers.datasets.sharding.column_checks import ColumnChecks
 from agent.drivers.datasets.sharding.format_interface import Block, SampleFormat
 from agent.drivers.datasets.sharding.parquet_schemas import give_one_schema
@@ -35,7 +36,7 @@ class ParquetFormat(SampleFormat[Any]):
         rows = 0
         try:
             for found in ParquetFile(file.fileno()).read_batches(BATCH_ROWS):
-                batch = self._convert(source.name, found)
+                batch = self._convert(source.name, found, rows)
                 filled = {name: batch.num_rows - column.null_count for name, column in columns_by_name(batch).items()}
                 self._columns.note_file(source.name, batch.num_rows, dict.fromkeys(filled, batch.num_rows), filled)
                 rows += batch.num_rows
@@ -49,7 +50,7 @@ class ParquetFormat(SampleFormat[Any]):
                 mend="download or write the Parquet file again",
             ) from None
 
-    def _convert(self, file: str, batch: Any) -> Any:
+    def _convert(self, file: str, batch: Any, rows_before: int) -> Any:
         names, found, wanted = batch.column_names, columns_by_name(batch), self.options.columns
         if missing := [name for name in wanted if name not in found]:
             raise UsageError(f"{file} has no column {missing[0]!r}", why=f"it has {', '.join(names):.600}")
@@ -69,6 +70,9 @@ class ParquetFormat(SampleFormat[Any]):
                 raise UsageError(f"{file} has a value in {name!r} that is out of range", mend=mend)
             if kind in ("integer", "number") and name not in self._columns.rounded and _may_be_long(converted):
                 self._columns.note_numbers(name, converted.to_pylist())
+            if kind == "nested" and "role" in str(stored):
+                for number, cell in enumerate(converted.to_pylist(), start=rows_before + 1):
+                    check_chat(f"{file} row {number}", name, cell)
             columns.append(converted)
             fields.append(Field(name, stored))
         return RecordBatch.from_arrays(columns, schema=Schema(fields))

@@ -356,6 +356,36 @@ def test_many_columns_take_about_as_much_room_as_few(data):
     assert sizes[1] < 1.5 * sizes[0]
 
 
+def write_chats(data, suffix, column, turns):
+    rows = [{column: [{"role": "user", "content": "Hi", "tool_calls": None}, turn]} for turn in turns]
+    write(data, {f"a.{suffix}": jsonl(rows) if suffix == "jsonl" else pa.Table.from_pylist(rows)})
+
+
+@pytest.mark.parametrize(("suffix", "place"), [("jsonl", "line 300"), ("parquet", "row 300")])
+@pytest.mark.parametrize(
+    ("column", "turn", "why"),
+    [
+        ("messages", {"role": "USER", "content": "Hi"}, "has the role 'USER' instead of 'user'"),
+        ("dialog", {"role": "Assistant ", "content": "Hi"}, "has the role 'Assistant ' instead of 'assistant'"),
+        ("messages", {"role": "assistant", "text": "Hi"}, "has no content"),
+        ("messages", {"content": "Hi"}, "has no role"),
+    ],
+)
+def test_a_chat_with_a_misspelt_role_or_without_content_is_refused(data, suffix, place, column, turn, why):
+    write_chats(data, suffix, column, [{"role": "assistant", "content": ""}] * 299 + [turn])
+    assert f"a.{suffix} {place} has a chat with a mistake in {column!r}; message 2 {why}" in refusal(data)
+
+
+@pytest.mark.parametrize("suffix", ["jsonl", "parquet"])
+def test_calls_of_tools_further_roles_and_other_lists_with_roles_are_taken(data, suffix):
+    turns = [{"role": "assistant", "tool_calls": [{"id": "1"}]}, {"role": "ipython", "content": "7"}]
+    write_chats(data, suffix, "messages", turns)
+    assert cut(data)[0].samples("train") == 1
+    rows = [{"members": [{"role": "USER", "name": "Ann"}]}] * 2
+    write(data, {f"a.{suffix}": jsonl(rows) if suffix == "jsonl" else pa.Table.from_pylist(rows)})
+    assert cut(data)[0].samples("train") == 1
+
+
 def test_the_index_that_pandas_has_stored_is_left_out_unless_it_has_a_name(data):
     shuffled = pd.DataFrame({"id": range(200), "age": 30}).sample(frac=1, random_state=0)
     for table in (shuffled, shuffled.set_index("id", append=True)):
