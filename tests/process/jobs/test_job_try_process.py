@@ -78,7 +78,7 @@ def test_times_that_would_be_rounded_are_refused_with_the_type_that_keeps_them(t
     assert 'set types = { began = "date" }' in told
 
 
-def test_a_scaler_in_a_module_is_warned_of(tmp_path: Path) -> None:
+def test_a_scaler_in_a_module_is_refused_and_warned_of_if_chance_may_explain_it(tmp_path: Path) -> None:
     rows = "".join(f"{400_100_000 + n},{2 * 10**9 + n},{n % 7},{n % 3}\n" for n in range(60))
     (tmp_path / "rows.csv").write_text(f"patient,unread,size,target\n{rows}")
     (tmp_path / "code").mkdir()
@@ -96,12 +96,15 @@ def test_a_scaler_in_a_module_is_warned_of(tmp_path: Path) -> None:
         given = (tmp_path / "job.toml", "--data", tmp_path / "rows.csv", "--sites", 1, "--json")
         return json.loads(try_job(*given))["warnings"]
 
-    (across,) = warnings(source, job + 'types = { patient = "int64" }')
+    job += 'types = { patient = "int64" }'
+    assert warnings(source.replace("means[0]", "3"), job) == []
+    (across,) = warnings(source.replace("means[0]", "means[0] + torch.rand(table.count, 1)"), job)
     assert across.startswith("load computes across rows")
-    assert warnings(source.replace("means[0]", "3"), job + 'types = { patient = "int64" }') == []
+    (tmp_path / "code/main.py").write_text(source)
+    assert "use statistics" in try_job(tmp_path / "job.toml", "--data", tmp_path / "rows.csv", "--sites", 1, ok=False)
 
 
-def test_the_warning_of_a_changed_buffer_names_a_way_out_that_works(tmp_path: Path) -> None:
+def test_a_changed_buffer_takes_no_outer_step(tmp_path: Path) -> None:
     (tmp_path / "rows.csv").write_text("size,target\n" + "".join(f"{n % 7},{n % 3}\n" for n in range(60)))
     (tmp_path / "job.toml").write_text('name = "a"\ncode = "main.py"\ndataset = "a"\nrounds = 1\nouter = "nesterov"\n')
     source = (
@@ -110,17 +113,7 @@ def test_the_warning_of_a_changed_buffer_names_a_way_out_that_works(tmp_path: Pa
         "def load(table):\n    return table['size'][:, None], table['target'].long()\n"
         "def train(model, data):\n    model.bias.data += 1\n    model.var /= 16\n"
     )
-
-    def tried(source: str, out: Path) -> tuple[str, dict]:
-        (tmp_path / "main.py").write_text(source)
-        words = ["job", "try", tmp_path / "job.toml", "--data", tmp_path / "rows.csv", "--sites", 1, "--out", out]
-        done = preloaded(for_sites=True).run([*map(str, words)], "", "", 500)
-        assert done.returncode == 0, done.stderr
-        return done.stdout + done.stderr, load_file(out / "final.safetensors")
-
-    told, final = tried(source, tmp_path / "plain")
-    assert "'var'. To give them the sites' mean, let train take run" in told
-    assert final["var"] < 0
-    told, final = tried(source.replace("data):", "data, run):\n    list(run.batches(data))"), tmp_path / "run")
-    assert "training changes buffers" not in told
+    (tmp_path / "main.py").write_text(source)
+    try_job(tmp_path / "job.toml", "--data", tmp_path / "rows.csv", "--sites", 1, "--out", tmp_path / "out")
+    final = load_file(tmp_path / "out/final.safetensors")
     assert (final.keys(), final["var"]) == ({"weight", "bias", "var"}, 1 / 16)
