@@ -87,8 +87,8 @@ def _cells(path: Path, sheet: CalamineSheet, uncalculated: Iterable[tuple[int, i
 
 
 def _filled_rows(sheet: CalamineSheet) -> Iterator[tuple[int, Sequence[Value]]]:
-    rows = enumerate(sheet.iter_rows(preserve_errors=True), 1)
-    return ((number, row) for number, row in rows if row.count("") < len(row))
+    rows: Iterator[Sequence[Value]] = sheet.iter_rows(preserve_errors=True)
+    return ((number, row) for number, row in enumerate(rows, 1) if row.count("") < len(row))
 
 
 def _cell(value: Value) -> Cell:
