@@ -1,6 +1,5 @@
 """A row's sample depends on that row alone, and no row decides whether ``load`` is refused."""
 
-from operator import itemgetter
 from pathlib import Path
 
 import pytest
@@ -84,9 +83,11 @@ def test_code_that_needs_other_rows_is_refused_although_these_have_one_class(tmp
 
 def test_a_row_with_an_unlisted_class_has_no_sample_but_stays_in_the_size(tmp_path: Path) -> None:
     (path := tmp_path / "rows.csv").write_text("x,y\n" + "".join(f"{n},{'abc'[n % 3]}\n" for n in range(30)))
-    bundle = CodeBundle("main.py", (), classes=(Classes("y", ("a", "b")),))
+    source = SourceFile("main.py", f"{START}    {HARMLESS['plain']}".encode())
+    bundle = CodeBundle("main.py", (source,), classes=(Classes("y", ("a", "b")),))
+    load = imported_anew(bundle, tmp_path / "code").function("load")
     tables = read_for_job(LocalData(str(path)), bundle, is_recipe=False, is_lenient=True)
-    made = [RowSamples(itemgetter("x", "y"), table) for table in tables]
+    made = [RowSamples(load, table) for table in tables]
     assert [some.count for some in made] == [27, 3]
     found = sorted((int(x), int(y)) for some in made for x, y in some.of(range(some.count)))
     assert found == [(n, n % 3) for n in range(30) if n % 3 < 2]
