@@ -7,6 +7,8 @@ roles than the usual ones, so only the job can judge those.
 from typing import Final
 
 from agent.foundation.errors import UsageError
+from agent.foundation.text_file_encoding import INVISIBLE
+from agent.logic.bundles.cell_values import plain
 
 MESSAGES: Final = "messages"
 ROLES: Final = ("system", "developer", "user", "assistant", "tool")
@@ -32,13 +34,17 @@ def _is_chat(column: str, cell: list[object]) -> bool:
     turns = [turn for turn in cell if isinstance(turn, dict) and isinstance(turn.get("role"), str)]
     if column.casefold() == MESSAGES:
         return bool(turns)
-    return any(turn["role"].strip().lower() in ROLES and turn.get("content") is not None for turn in turns)
+    return any(_usual_spelling(turn["role"]) in ROLES and turn.get("content") is not None for turn in turns)
+
+
+def _usual_spelling(role: str) -> str:
+    return plain(role).strip(f"{INVISIBLE}.: \t\r\n")
 
 
 def _find_mistake(turn: object) -> str:
     if not isinstance(turn, dict) or not isinstance(role := turn.get("role"), str) or not role.strip():
         return "has no role"
-    if role not in ROLES and (usual := role.strip().lower()) in ROLES:
+    if role not in ROLES and (usual := _usual_spelling(role)) in ROLES:
         return f"has the role {role!r:.40} instead of {usual!r}"
     if turn.get("content") is None and not any(map(turn.get, _CALLS)):
         return "has no content"

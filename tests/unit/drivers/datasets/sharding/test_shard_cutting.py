@@ -368,6 +368,7 @@ def write_chats(data, suffix, column, turns):
         ("messages", {"role": "USER", "content": "Hi"}, "has the role 'USER' instead of 'user'"),
         ("dialog", {"role": "Assistant ", "content": "Hi"}, "has the role 'Assistant ' instead of 'assistant'"),
         ("messages", {"role": "assistant", "text": "Hi"}, "has no content"),
+        ("messages", {"role": "user:", "content": "Hi"}, "has the role 'user:' instead of 'user'"),
         ("messages", {"content": "Hi"}, "has no role"),
     ],
 )
