@@ -50,7 +50,7 @@ class TypeNeeded(ColumnUnclear):
 
 def find_long(numbers: NDArray[np.float64], *, is_date: bool) -> NDArray[np.bool_]:
     """Return which cells may need more digits than float32 has: times of day, or numbers beyond its integers."""
-    return numbers % 1 > 0 if is_date else np.abs(numbers) > FLOAT32_EXACT_MAX
+    return numbers > np.floor(numbers) if is_date else np.abs(numbers) > FLOAT32_EXACT_MAX
 
 
 def are_merged(numbers: NDArray[np.float64]) -> bool:
