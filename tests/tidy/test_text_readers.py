@@ -106,7 +106,7 @@ MACHINES = {
     "cli/upgrades/upgrade.py": {"_pack"},
     "installer/installer.py": {"_open_plain_file", "_read_boot_id"},
     "cli/jobs/start_matching.py": {"_require_comparable"},
-    "cli/jobs/result.py": {"_read_about"},
+    "cli/shared/result_folder.py": {"read_about"},
     "cli/jobs/start_parameters.py": {"_copy_with_label", "Start.upload"},
     "drivers/training/processes.py": {"_check_start"},
     "features/privacy/drivers/isolated_training.py": {"_append_end", "_value_bytes"},
@@ -210,7 +210,7 @@ MACHINES = {
     "features/language/cli/causal_lm_recipe.py": {"TransformersCausalLm.make_bundle"},
     "features/pipelines/cli/detector_recipe.py": {"TransformersDetector.make_bundle"},
     "cli/jobs/submit.py": {"_upload"},
-    "cli/jobs/result_labels.py": {"_read_label"},
+    "cli/models/result_labels.py": {"_read_label"},
     "daemon/jobs/result_routes.py": {"send_result"},
     # wheels, and what pip writes
     "cli/bundles/wheel_locking.py": {"_append", "_installed", "_pip", "_resolved"},

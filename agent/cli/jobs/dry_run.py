@@ -23,13 +23,12 @@ from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes, with_recipe_name
 from agent.cli.jobs.dry_run_dataset import DryRunDataset
 from agent.cli.jobs.dry_run_simulation import TRIAL_LIMITS, DryRunRound, JobDryRun, SiteFailed
-from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, NO_ROOM_TO_MERGE, has_only_adapter, unpack_folder
+from agent.cli.jobs.fine_tuned_folder import NO_ROOM_TO_MERGE, has_only_adapter, unpack_folder
 from agent.cli.jobs.metrics_formatting import listed, note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
 from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
 from agent.cli.jobs.privacy_steps import NoiseReport, PrivacySteps
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
-from agent.cli.jobs.result import ABOUT
 from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import prepared_start
 from agent.cli.jobs.submit import FILE_BYTES_MAX
@@ -38,6 +37,7 @@ from agent.cli.jobs.training_formatting import ended_before_epochs
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import print_json, size
+from agent.cli.shared.result_folder import ABOUT, FINE_TUNED
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.extras import require
 from agent.drivers.system.feature_registry import load_part

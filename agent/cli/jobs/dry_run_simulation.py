@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from agent.cli.jobs.dry_run_dataset import DryRunDataset
 from agent.cli.jobs.dry_run_rounds import DryRunRounds, site_id, weights_of
-from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
+from agent.cli.shared.result_folder import FINE_TUNED
 from agent.drivers.hardware.detect import read_psutil
 from agent.drivers.hardware.sysfs_facts import read_facts
 from agent.drivers.model_files.untied_parameters import untied

@@ -6,11 +6,10 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+from agent.cli.shared.result_folder import FINE_TUNED
 from agent.cli.shared.tar_entries import CheckedEntry
 from agent.foundation.errors import Malformed
 
-FINE_TUNED = "fine-tuned"
-"""Its name among the results."""
 NO_ROOM_TO_MERGE = (
     "there is too little memory or disk space for it in float32; load the base, and"
     f" {FINE_TUNED}/adapter with PeftModel.from_pretrained"

@@ -11,10 +11,9 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import chain
 from pathlib import Path
-from typing import Any
 
 from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
-from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, NO_ROOM_TO_MERGE, has_only_adapter, unpack_folder
+from agent.cli.jobs.fine_tuned_folder import NO_ROOM_TO_MERGE, has_only_adapter, unpack_folder
 from agent.cli.jobs.metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
 from agent.cli.jobs.status import read_job
 from agent.cli.jobs.tensorboard_events import event_file
@@ -26,21 +25,17 @@ from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, size
 from agent.cli.shared.reporting import current_reporter, reporting_to, show_activity
+from agent.cli.shared.result_folder import ABOUT, CHECKPOINT, FINE_TUNED, PARTS, job_in, read_about
 from agent.cli.shared.svg_line_chart import Chart, svg
 from agent.drivers.system.state_files import BY_UMASK, open_replacement
 from agent.foundation.errors import AtollError, Busy, NotFound, StoreFault, Unreachable, UsageError
 from agent.wire.answers.jobs import PARAMETERS_HEADER, ROUND_HEADER, JobDetails, RoundRow, SavedCheckpoint
 from agent.wire.catalog_documents import CAUSAL_LM, Job
 
-ABOUT = "job.json"
-"""Tells whose results a folder holds, so that those of another job are never written over."""
 EVENTS = "events.out.tfevents.0.atoll"
 DRAWN_MAX = 1e100
 """A site may report any number; the chart's axes are computed from their differences."""
-PARTS = {"final.safetensors": "final", "best.safetensors": "best", "model.onnx": "model"}
 CHECKPOINT_FOLDER = "checkpoint"
-CHECKPOINT = "checkpoint.safetensors"
-"""A job that is not over writes to other paths than its result, because programs wait for those to appear."""
 OPEN = ("waiting", "running", "paused")
 PERSONAL = (
     "each site has tensors of its own, which share leaves out, so no single model reaches the job's metrics;"
@@ -186,7 +181,7 @@ def _write_checkpoint(client: AdminClient, answer: JobDetails, options: ResultOp
     """Write the latest parameters of a job that is not over, and its tables so far."""
     check_not_withheld(client, answer)
     done = WrittenFiles((options.out or Path(options.job)) / CHECKPOINT_FOLDER)
-    about = _read_about(done.folder / ABOUT)
+    about = read_about(done.folder / ABOUT)
     saved = SavedCheckpoint.read(about.get("checkpoint") or {})
     latest = {"round": answer.round, "parameters": (answer.value or {}).get("parameters")}
     is_own = about.get("id") == answer.id
@@ -276,19 +271,6 @@ def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
             why="that file does not belong to this job",
             mend="name another directory",
         )
-
-
-def job_in(path: Path) -> str:
-    """The id in a result's ``ABOUT``; empty if there is no such file."""
-    return str(_read_about(path).get("id", ""))
-
-
-def _read_about(path: Path) -> dict[str, Any]:
-    try:
-        found = json.loads(path.read_bytes())
-    except (OSError, ValueError):
-        return {}
-    return found if isinstance(found, dict) else {}
 
 
 # --- tables and charts -----------------------------------------------------------------------------

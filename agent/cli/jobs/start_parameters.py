@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agent.cli.jobs.local_trainer import why_no_trainer
-from agent.cli.jobs.result import ABOUT, CHECKPOINT, PARTS, job_in
 from agent.cli.jobs.status import read_last_rounds
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
+from agent.cli.shared.result_folder import ABOUT, CHECKPOINT, PARTS, job_in
 from agent.cli.shared.text_files import unreadable
 from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.training.processes import Trainers

@@ -25,13 +25,13 @@ from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes, with_rec
 from agent.cli.jobs.estimate_report import format_estimate, report_estimate
 from agent.cli.jobs.privacy_steps import PrivacySteps
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
-from agent.cli.jobs.result_labels import Label, check_within, find_job_label, find_labels, inherit, list_code_labels
 from agent.cli.jobs.round_planning import GivenFigures, find_basis, has_choice, read_given_figures, with_chosen_exchange
 from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import SUFFIX, Start, check_start_fits, prepared_start
 from agent.cli.jobs.status import ENDED, follow
 from agent.cli.jobs.train_signature import takes_run
 from agent.cli.jobs.training_formatting import format_exchange_note
+from agent.cli.models.result_labels import Label, check_within, find_job_label, find_labels, inherit, list_code_labels
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import check_can_publish, find_bodies, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient, Json

@@ -4,7 +4,6 @@ from contextlib import ExitStack
 from dataclasses import fields, replace
 from functools import partial
 
-from agent.cli.jobs.result_labels import Label, check_within, find_labels, inherit
 from agent.cli.models.formats.model_format import ModelFormat, NotConverted, PreparedModel, Push, check_no_wheels
 from agent.cli.models.formats.registry import list_formats
 from agent.cli.models.formats.task_options import TaskOptions
@@ -15,6 +14,7 @@ from agent.cli.models.model_source import resolve_source
 from agent.cli.models.push_documents import find_former_version
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.repeated_options import check_options_repeated, list_lasting_options
+from agent.cli.models.result_labels import Label, check_within, find_labels, inherit
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.local_site_folder import LOCAL
 from agent.cli.shared.reporting import note

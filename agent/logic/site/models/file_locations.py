@@ -125,7 +125,8 @@ class FileLocations:
         groups, deployments = self._identities.groups, self._list_deployments(version)
         key = model_key(version.name, version.version)
         for place, ready in self._list_sites():
-            is_chosen = all(selects(one, (), place, groups) for one in deployments) if deployments else key in ready
+            selections = (selects(deployment, (), place, groups) for deployment in deployments)
+            is_chosen = all(selections) if deployments else key in ready
             if is_chosen and is_within(place.jurisdiction, version.residency, groups):
                 yield folded(place.jurisdiction)
 

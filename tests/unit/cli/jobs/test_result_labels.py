@@ -8,8 +8,9 @@ import numpy as np
 import pytest
 from safetensors.numpy import save_file
 
-from agent.cli.jobs import result_labels, submit
+from agent.cli.jobs import submit
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.models import result_labels
 from agent.foundation.errors import Refused
 from agent.logic.federation.job_spec import parse_job_spec
 from agent.wire.answers.datasets import DatasetDetails

@@ -9,8 +9,6 @@ from io import BytesIO
 from pathlib import Path
 
 from agent.cli.bundles.source_files import list_sources
-from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
-from agent.cli.jobs.result import ABOUT, CHECKPOINT, PARTS, job_in
 from agent.cli.models.code_bundling import is_code
 from agent.cli.models.model_files import opened
 from agent.cli.shared.catalog_document_submission import find_body
@@ -18,6 +16,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
 from agent.cli.shared.residency_labels import find_common, is_part_of
+from agent.cli.shared.result_folder import ABOUT, CHECKPOINT, FINE_TUNED, PARTS, job_in
 from agent.drivers.model_files.residency_labels import read_graph_label, read_tensors_label
 from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.foundation.valid_name_patterns import JOB_ID
