@@ -179,7 +179,8 @@ class BackupMaker:
         groups = await list_file_groups(self._core)
         wanted = [group for group in groups if group.is_only_copy or not self._is_metered()]
         running = [holder for holder in holders if holder.is_alive] or holders
-        return select_files(wanted, *room, {holder.place for holder in running}, self._core.site.trust.groups)
+        site, places = self._core.site, {holder.place for holder in running}
+        return select_files(wanted, *room, places, site.trust.groups, site.identity.claims.jurisdiction)
 
     def _prepare_draft(self) -> tuple[Path, int]:
         """Return its path, and the bytes that stay free beside the databases."""

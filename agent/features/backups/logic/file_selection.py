@@ -39,7 +39,7 @@ class FileSelection:
 
 
 def select_files(
-    files: Iterable[FileGroup], room_bytes: int, limit: str, places: Collection[str], groups: Sequence[Group]
+    files: Iterable[FileGroup], room_bytes: int, limit: str, places: Collection[str], groups: Sequence[Group], own: str
 ) -> FileSelection:
     """Take the only copies first, and of those the small ones. Encryption does not lift a residency.
 
@@ -49,12 +49,15 @@ def select_files(
         limit: names what sets ``room_bytes``.
         places: the jurisdictions of the sites that can take the backup; empty if it stays at this site.
         groups: of jurisdictions.
+        own: this site's jurisdiction, to which a backup may always go.
     """
     chosen = FileSelection({*places})
     for group in sorted(files, key=lambda group: (not group.is_only_copy, sum(group.sizes.values()), group.title)):
         allowed = {place for place in chosen.places if is_within(place, group.residency, groups)}
         added_bytes = sum(size for digest, size in group.sizes.items() if digest not in chosen.sizes)
-        if places and not allowed:
+        if places and not is_within(own, group.residency, groups):
+            why = f"this site is outside {' or '.join(group.residency)}"
+        elif places and not allowed:
             why = f"no running holder is within {' or '.join(group.residency)}"
         elif added_bytes > room_bytes:
             why = f"{format_bytes(added_bytes)} do not fit into {limit}"

@@ -9,24 +9,34 @@ def group(title, size, residency=(), *, is_only_copy=True):
 
 def test_only_copies_get_the_room_first_and_those_that_do_not_fit_are_named():
     files = [group("copied", 30, is_only_copy=False), group("huge", 5 << 30), group("large", 60), group("small", 20)]
-    chosen = select_files(files, 100, "the limit", (), ())
+    chosen = select_files(files, 100, "the limit", (), (), "DE")
     assert [*chosen.sizes] == [b"small", b"large"]
     assert chosen.describe_lacking() == "huge (5.0 GiB do not fit into the limit)"
 
 
 def test_a_shared_file_counts_once():
     files = [FileGroup(name, (), {b"base": 90, name.encode(): 5}) for name in "ab"]
-    assert not select_files(files, 100, "the limit", (), ()).lacking
+    assert not select_files(files, 100, "the limit", (), (), "DE").lacking
 
 
 def test_a_backup_goes_only_where_all_its_files_may_be():
     files = [group("european", 1, ("DE", "FR")), group("german", 2, ("DE",)), group("french", 3, ("FR",))]
-    chosen = select_files(files, 100, "the limit", {"DE", "FR", "US"}, ())
+    chosen = select_files(files, 100, "the limit", {"DE", "FR", "US"}, (), "DE")
     assert ([*chosen.sizes], chosen.places, chosen.has_residency) == ([b"european", b"german"], {"DE"}, True)
-    assert chosen.lacking == ["french (no running holder is within FR)"]
-    assert len(select_files(files, 100, "the limit", (), ()).sizes) == 3, "a directory is part of the site"
+    assert chosen.lacking == ["french (this site is outside FR)"]
+    assert len(select_files(files, 100, "the limit", (), (), "DE").sizes) == 3, "a directory is part of the site"
 
 
 def test_a_file_with_another_copy_costs_no_holder():
-    chosen = select_files([group("german", 1, ("DE",), is_only_copy=False)], 100, "the limit", {"DE", "FR"}, ())
+    chosen = select_files([group("german", 1, ("DE",), is_only_copy=False)], 100, "the limit", {"DE", "FR"}, (), "DE")
     assert (chosen.sizes, chosen.places, chosen.lacking) == ({}, {"DE", "FR"}, [])
+
+
+def test_a_file_that_no_holder_may_get_is_named():
+    chosen = select_files([group("german", 1, ("DE",))], 100, "the limit", {"FR"}, (), "DE")
+    assert chosen.lacking == ["german (no running holder is within DE)"]
+
+
+def test_a_last_copy_outside_its_residency_reaches_no_holder_in_this_country():
+    chosen = select_files([group("french", 1, ("FR",))], 100, "the limit", {"DE", "FR"}, (), "DE")
+    assert (chosen.sizes, chosen.lacking) == ({}, ["french (this site is outside FR)"])
