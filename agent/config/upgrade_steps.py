@@ -80,6 +80,13 @@ def _for_operator(layers: Layers) -> Iterator[UpgradeStep]:
                 f"rollouts test no model's accuracy on dataset {name}",
                 f"if they should, list the models as models in [datasets.{name}]",
             )
+    collecting = ", ".join(name for name, part in settings.datasets.items() if part.collect)
+    if collecting and ("backups", "samples") not in layers.given:
+        yield UpgradeStep(
+            "backups.samples",
+            f"backups that this site's operator makes or has set up get the samples of {collecting}",
+            "to leave them out, set samples = false in [backups], and give atoll backup --without-samples",
+        )
     if ("upgrades", "needs_consent") not in layers.given:
         yield UpgradeStep(
             "upgrades.needs_consent",

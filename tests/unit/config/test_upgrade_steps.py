@@ -34,11 +34,12 @@ def test_a_required_step_ends_with_the_line_that_it_names(text, applications, ke
 
 
 def test_what_stops_no_model_or_client_is_only_listed():
-    steps = find_steps(UPSTREAM + DATASET)
+    steps = find_steps(f'{UPSTREAM}{DATASET}collect = "risk"\n')
     assert {key: step.is_required for key, step in steps.items()} == {
         "listen.http_tokens": False,
         "datasets.ward.privacy.secure_sum": False,
         "datasets.ward.models": False,
+        "backups.samples": False,
         "upgrades.needs_consent": False,
     }
 

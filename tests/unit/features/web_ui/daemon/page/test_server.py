@@ -212,7 +212,10 @@ async def test_the_page_has_its_files_and_a_strict_policy() -> None:
 
 
 def test_no_file_asks_third_parties_or_makes_html_of_text() -> None:
-    namespaces = {"http://www.w3.org/2000/svg", "http://schemas.openxmlformats.org"}  # XML's names, which nobody fetches
+    namespaces = {
+        "http://www.w3.org/2000/svg",
+        "http://schemas.openxmlformats.org",
+    }  # XML's names, which nobody fetches
     for path in server.STATIC.iterdir():
         text = path.read_text()
         addresses = set(re.findall(r"\w+://[^\s\"'`)]+", text)) - namespaces
