@@ -122,7 +122,8 @@ def test_missing_values_go_where_they_fit(like: int, tmp_path: Path) -> None:
 def test_bins_tell_apart_numbers_of_any_size(low: float, step: float, tmp_path: Path) -> None:
     values = low + step * np.arange(30)
     columns = {"x": np.tile(values, 10), "y": np.tile(values, 10)}
-    sites = sites_of(tmp_path, columns, trees={"depth": 5, "bins": 32}, rounds=14, learning_rate=0.8)
+    keys = {"rounds": 14, "learning_rate": 0.8, "types": {"y": "float32"}}
+    sites = sites_of(tmp_path, columns, trees={"depth": 5, "bins": 32}, **keys)
     found = outputs_of(sites.export(sites.train()), values[:, None])[:, 0]
     assert found == pytest.approx(values, abs=step / 2)
 
