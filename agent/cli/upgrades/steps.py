@@ -4,7 +4,10 @@ import argparse
 import sqlite3
 from contextlib import closing
 from dataclasses import asdict
+from pathlib import Path
+from typing import Final
 
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import config_path
 from agent.cli.shared.output import clean, print_json
 from agent.config.layers import Layers
@@ -12,15 +15,14 @@ from agent.config.stored_documents import read_layers
 from agent.config.upgrade_steps import UpgradeStep, list_steps
 from agent.drivers.database.sqlite_files import open_existing
 from agent.drivers.database.store_schema import FORMAT
-from agent.foundation.errors import Refused, StoreFault
+from agent.foundation.errors import Refused, StoreFault, Unreachable
 from agent.logic.serving.token_authentication import SERVE
 from agent.logic.site.restored_state import PLAIN_JOBS_KEY
+from agent.wire.answers.application_tokens import TokenList
+from agent.wire.answers.catalog import Documents
 
-_COUNT_APPLICATIONS = """
-SELECT count(*) FROM (
-    SELECT name FROM application_tokens WHERE name != ?
-    UNION SELECT name FROM documents WHERE kind IN ('application', 'scope'))
-"""
+_KINDS: Final = ("application", "scope")
+"""Of the catalog's resources that define an application."""
 
 
 def print_steps(args: argparse.Namespace) -> int:
@@ -51,17 +53,36 @@ def refuse_unprepared(layers: Layers) -> None:
 
 
 def find_steps(layers: Layers) -> list[UpgradeStep]:
-    """Return no step if this release has run the site before. The database is only read, and an agent may be running.
+    """Return no step if this release has run the site before. Nothing is written.
 
     Raises:
-        StoreFault: it cannot be read.
+        AtollError: neither an agent nor the database tells.
     """
-    path = layers.settings.store_path
+    try:
+        applications = _ask_agent(AdminClient(layers.settings.admin_socket))
+    except Unreachable:
+        applications = _read_database(layers.settings.store_path)
+    return [] if applications is None else list_steps(layers, len(applications - {SERVE}))
+
+
+def _ask_agent(client: AdminClient) -> set[str] | None:
+    """Return the names of the applications; None if it runs this release. An agent locks its database."""
+    if "is_token_required" in client.get("/1/status"):
+        return None
+    names = {token.name for token in TokenList.read(client.get("/1/applications/tokens")).tokens}
+    for kind in _KINDS:
+        names.update(row.name for row in Documents.read(client.get("/1/documents", kind=kind)).documents)
+    return names
+
+
+def _read_database(path: Path) -> set[str] | None:
+    """As ``_ask_agent``, for a stopped site."""
     try:
         with closing(open_existing(path, FORMAT)) as database:
             if database.execute("SELECT 1 FROM meta WHERE key = ?", (PLAIN_JOBS_KEY,)).fetchone():
-                return []
-            (applications,) = database.execute(_COUNT_APPLICATIONS, (SERVE,)).fetchone()
+                return None
+            query = "SELECT name FROM application_tokens UNION SELECT name FROM documents WHERE kind IN (?, ?)"
+            return {name for (name,) in database.execute(query, _KINDS)}
     except sqlite3.Error as error:
-        raise StoreFault(f"{path} cannot be read", why=str(error), mend="run this at the site, as root") from None
-    return list_steps(layers, applications)
+        mend = "run this as root, and not while the agent starts"
+        raise StoreFault(f"{path} cannot be read", why=str(error), mend=mend) from None

@@ -34,7 +34,9 @@ def test_todays_program_lists_the_steps_of_a_running_released_site(sites):
     )
     assert done.stdout, done.stderr
     steps = {step["key"]: step["is_required"] for step in json.loads(done.stdout)["steps"]}
-    assert (done.returncode, steps["listen.plain_http"], steps["upgrades.needs_consent"]) == (1, True, False)
+    assert steps == dict.fromkeys(
+        ("datasets.digits.privacy.secure_sum", "datasets.digits.models", "upgrades.needs_consent"), False
+    )
 
 
 @pytest.fixture(scope="module")

@@ -111,15 +111,20 @@ def test_five_sites_are_upgraded_and_no_request_is_lost(machines: list[Installed
     assert "this site runs Atoll 0.2.0" in told
 
 
-def test_a_site_with_an_open_step_keeps_its_version_and_names_the_step(machines: list[InstalledMachine]) -> None:
+def test_a_site_with_an_open_step_keeps_its_version_and_names_the_step(machines, monkeypatch) -> None:
     first, machine = machines[0].site, machines[1]
     site = machine.site
     site.cli("app", "token", "create", "shop", "--scope", "infer:m")
     decided = site.config.read_text()
     site.config.write_text(decided.replace('http_tokens = "never"', ""))
-    with closing(sqlite3.connect(load(site.config).store_path)) as database, database:  # as 0.6 leaves it
-        database.execute("DELETE FROM meta WHERE key = ?", (PLAIN_JOBS_KEY,))
-    assert "required   all requests need a token" in site.cli("upgrade", "steps", ok=False).stdout
+    start = site.start
+
+    def start_as_after_0_6() -> Daemon:
+        with closing(sqlite3.connect(load(site.config).store_path)) as database, database:
+            database.execute("DELETE FROM meta WHERE key = ?", (PLAIN_JOBS_KEY,))
+        return start()
+
+    monkeypatch.setattr(site, "start", start_as_after_0_6)
 
     def status() -> str:
         return site.cli("upgrade", "status").stdout
