@@ -86,6 +86,9 @@ atoll() {{
 }}
 run() {{
     grep -q datasets "$1" || cat {folder}/settings.toml >> "$1"
+    case "$1" in {folder}/site?.toml)  # two sites are too few for secure aggregation
+        grep -q '^plain_updates' "$1" || printf '\\n[training]\\nplain_updates = true\\n' >> "$1" ;;
+    esac
     # A reader follows one page. Here, the token of one page would lock out the requests of all later ones.
     grep -q '^http_tokens' "$1" || sed -i 's/^\\[listen]$/&\\nhttp_tokens = "never"/' "$1"
     if [ "$1" = {folder}/site1.toml ]; then printf '\\n[login]\\nhost = "{host}"\\n' >> "$1"; fi
