@@ -4,6 +4,8 @@ The user's word comes first. Then come the file's other columns and the data tha
 not contradict each other. ``docs/reference/cells.md`` has the rules for users.
 """
 
+import re
+from collections import Counter
 from collections.abc import Collection, Iterable
 from enum import IntFlag
 from functools import reduce
@@ -11,6 +13,7 @@ from operator import or_
 from typing import Final
 
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.cell_values import END, plain
 from agent.logic.bundles.number_and_date_parsing import COMMA, DAY_FIRST, MONTH_FIRST, POINT, Reading
 
 
@@ -39,6 +42,12 @@ class Notation(IntFlag):
     """They had fractions and nothing from 1000 up, so ``12,500`` is hardly 12500."""
     NO_SHARES = 4096
     """They had numbers well above 1, so ``35 %`` may mean 35."""
+    NO_ZONE = 8192
+    """Most of its dates or times name no zone."""
+    UTC = 16384
+    OFFSETS = 32768
+    """This and the one before: most name a zone, which is always UTC, or not always."""
+    ZONES = NO_ZONE | UTC | OFFSETS
 
 
 NUMBER_RIVALS: Final = (POINT, COMMA)
@@ -54,6 +63,8 @@ _FLAGS: Final = {
 _UNUSUAL: Final = {(POINT, ";"): Notation.POINT_BESIDE_SEMICOLONS, (COMMA, ","): Notation.COMMA_BESIDE_COMMAS}
 _DECIMALS: Final = {"": Notation.NONE, "point": Notation.POINT, "comma": Notation.COMMA}
 _DATES: Final = {"": Notation.NONE, "dmy": Notation.DAY_FIRST, "mdy": Notation.MONTH_FIRST}
+_ZONE: Final = re.compile(rf"(z|utc|[-+](?:0\d|1[0-4]):?\d\d)[ \t]*(?:{END}|\Z)")
+"""At the end of a date. No offset exceeds 14 hours, so the year of ``31-12-2024`` is none."""
 
 
 def parse_notation(decimal: str = "", dates: str = "") -> Notation:
@@ -84,6 +95,16 @@ def describe_reading(reading: Reading, separator: str, *, has_points: bool) -> N
     if reading is COMMA and has_points:
         notation |= Notation.POINT_GROUPS
     return notation
+
+
+def describe_zones(parts: Iterable[str], count: int) -> Notation:
+    """Return the notation of the zones in a column of ``count`` dates; each part has joined cells."""
+    zones = Counter[str]()
+    for part in parts:
+        zones.update(_ZONE.findall(plain(part)))
+    if 2 * zones.total() <= count:
+        return Notation.NO_ZONE
+    return Notation.OFFSETS if any(re.search("[1-9]", zone) for zone in zones) else Notation.UTC
 
 
 def unite_notations(notations: Collection[int]) -> int:

@@ -158,7 +158,7 @@ def _cell(column: Column) -> Any:
         return classes[0]
     if column.type == IMAGE:
         return _picture()
-    return {TEXT: "atoll", DATE: "2024-12-31", BOOLEAN: True}.get(column.type, 1)
+    return {TEXT: "atoll", DATE: column.spelling.write_day("2024-12-31"), BOOLEAN: True}.get(column.type, 1)
 
 
 def _value(signature: Signature, spec: TensorSpec, text: str, untyped: Any) -> Any:

@@ -81,7 +81,11 @@ def told_columns(
 
 
 def _told_notation(column: ColumnInfo, policy: EgressPolicy) -> int:
-    """A single cell can show a notation, and points between thousands tell that some value is that large."""
+    """A single cell can show a notation, and points between thousands tell that some value is that large.
+
+    Whether times have zones is told like the column's kind, unless the job has noise.
+    """
     if not (policy.has_noise or policy.has_secure_sum) or column.notation & Notation.STATED:
         return column.notation
-    return int(Notation.UNKNOWN) if column.kind in (NUMBERS, DATES, EMPTY) else 0
+    zones = 0 if policy.has_noise else column.notation & Notation.ZONES
+    return int(Notation.UNKNOWN | zones) if column.kind in (NUMBERS, DATES, EMPTY) else 0

@@ -14,6 +14,7 @@ from torch import Tensor
 
 from agent.drivers.datasets.data_format_detection import LABEL
 from agent.logic.bundles.column_kinds import DATES, EMPTY, IMAGES, NUMBERS
+from agent.logic.bundles.notation import Notation
 from agent.logic.training.trainer_messages import LocalData
 from agent.workers.accuracy.errors import Unmeasurable
 from agent.workers.data.folders import found_classes
@@ -45,6 +46,7 @@ class HeldOutRows:
             types |= {column.casefold(): "text" for column in (target, *texts) if column in table}
             self._table = read_local_data(data, {}, types=types)[1]
         self._kinds = {info.name: info.kind for info in self._table.infos}
+        self._zoned = {info.name for info in self._table.infos if info.notation & (Notation.UTC | Notation.OFFSETS)}
         self.require(target)
 
     @property
@@ -81,7 +83,8 @@ class HeldOutRows:
         if self._kinds.get(name.casefold()) != DATES or not isinstance(cell, int | float):
             return cell
         moment = _EPOCH + timedelta(milliseconds=round(cell * 86_400_000))
-        return moment.isoformat().removesuffix("T00:00:00+00:00")
+        written = moment.isoformat()
+        return written if name.casefold() in self._zoned else written.removesuffix("T00:00:00+00:00")
 
     def element(self, name: str, row: int) -> Any:
         """A cell for a tensor, as in training: a date is days since 1970, and a missing number NaN."""

@@ -50,6 +50,7 @@ from agent.logic.bundles.notation import (
     choose_reading,
     contradicts,
     describe_reading,
+    describe_zones,
     select_readings,
 )
 from agent.logic.bundles.number_and_date_parsing import (
@@ -259,12 +260,13 @@ def _find_notation(column: _Source, readings: Sequence[Reading]) -> int:
 
 
 def _note_stated(typed: Typed, cells: Cells, *, is_lenient: bool) -> Typed:
-    """Give a column the notation that the settings name, which depends on none of its cells."""
+    """Give a column the marks and order that the settings name, which depend on none of its cells."""
     stated = select_readings(cells.stated, DATE_RIVALS if typed.kind == DATES else NUMBER_RIVALS)
     if not stated or typed.kind == TEXT:
         # With noise, the code that sees one row must not learn how another one is written.
         return replace(typed, notation=0) if is_lenient else typed
-    return replace(typed, notation=int(Notation.STATED | describe_reading(stated[0], cells.separator, has_points=True)))
+    notation = Notation.STATED | describe_reading(stated[0], cells.separator, has_points=True)
+    return replace(typed, notation=int(notation | (typed.notation & Notation.ZONES)))
 
 
 def _check_stated(column: _Source, reading: Reading) -> None:
@@ -317,7 +319,10 @@ def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) 
         typed = Typed(torch.from_numpy(_integers(column, numbers, exact)), kind)
     else:
         typed = _as_floats(column, kind, numbers, exact)
-    return replace(typed, ranks=_rank(column, exact, time_column), notation=_find_notation(column, readings))
+    notation = _find_notation(column, readings)
+    if kind == DATES and not column.is_lenient:
+        notation |= describe_zones((part for part in column.parts if isinstance(part, str)), int(is_known.sum()))
+    return replace(typed, ranks=_rank(column, exact, time_column), notation=int(notation))
 
 
 def _rank(column: _Source, exact: NDArray[Any], time_column: str) -> torch.Tensor | None:

@@ -10,6 +10,7 @@ import torch
 
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import DIGITS, NESTED, NUMBERS, TEXT, TOKEN_IDS, column_name
+from agent.logic.bundles.notation import Notation
 from agent.logic.datasets.index import decode_index
 from agent.logic.training.shard_selection import INDEX_FILE, shard_file
 from agent.wire.data_report import ColumnInfo
@@ -53,7 +54,10 @@ class SharedTables:
             column_name(name): self._typed(name, _joined([piece[name] for piece in pieces]), sample_ids)
             for name in pieces[0]
         }
-        infos = [ColumnInfo(name, column.kind, column.caveat) for name, column in sorted(columns.items())]
+        infos = [
+            ColumnInfo(name, column.kind, column.caveat, notation=int(column.notation & Notation.ZONES))
+            for name, column in sorted(columns.items())
+        ]
         stored = {name: column.values for name, column in columns.items()}
         table = ColumnTable(stored, len(sample_ids), infos, sample_ids=torch.tensor(sample_ids, dtype=torch.int64))
         table.place = lambda row: f"sample {sample_ids[row]}"

@@ -39,7 +39,7 @@ COLUMNS_MAX: Final = 1024
 SUM_ERROR_MAX: Final = 0.011
 """Probabilities may be rounded to two digits."""
 _PICTURE: Final = b64encode(b"P6\n64 64\n255\n" + bytes(range(256)) * 48).decode()
-_CELLS: Final = {TEXT: "2024-01-15", DATE: "2024-01-15", IMAGE: _PICTURE}
+_CELLS: Final = {TEXT: "2024-01-15", IMAGE: _PICTURE}
 _TYPES: Final = {"json": NUMBER, "text": TEXT, "image": IMAGE, "file": IMAGE}
 
 
@@ -189,6 +189,8 @@ def _are_probabilities(values: Sequence[Any]) -> bool:
 
 
 def _cell(column: Column, number: int) -> Any:
+    if column.type == DATE:
+        return column.spelling.write_day("2024-01-15")
     if not column.classes:
         return _CELLS.get(column.type, number)
     name = column.classes[number % len(column.classes)]

@@ -339,7 +339,11 @@ def _days(column: Column, value: Any) -> float | None:
     except (AttributeError, ValueError):
         return None
     if column.spelling.zone == WITHOUT_ZONE and moment.utcoffset():
-        raise _wrong(column, value, "the model was fitted on times without a zone, so send the time as its rows had it")
+        raise UsageError(
+            f"column {column.name!r}: the model takes no offset, given {value[:SHOWN_CHARS]!r}",
+            why="its rows are not known to have had a zone, so a conversion to UTC could shift the time",
+            mend="send the time as those rows had it, without the offset; if they did have a zone, send it in UTC",
+        )
     if column.spelling.zone == WITH_ZONE and moment.tzinfo is None:
         raise _wrong(column, value, "the model was fitted on times with a zone, so add an offset such as +01:00")
     return count_days(moment)

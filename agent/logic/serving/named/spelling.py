@@ -36,7 +36,14 @@ class Spelling(Struct):
     has_word_classes: bool = False
     """No class has a digit, so a number is a code that was sent by mistake, and no unseen class."""
     zone: str = ""
-    """``WITHOUT_ZONE`` or ``WITH_ZONE`` if the library gets local times; otherwise a time without one is UTC."""
+    """``WITHOUT_ZONE`` or ``WITH_ZONE`` if the rows may have had local times; otherwise a time without one is UTC.
+
+    Trained models have this field too.
+    """
+
+    def write_day(self, day: str) -> str:
+        """Return a day such as ``2024-12-31`` in a form that the column takes."""
+        return f"{day}T00:00:00Z" if self.zone == WITH_ZONE else day
 
 
 UNKNOWN_SPELLING: Final = Spelling()

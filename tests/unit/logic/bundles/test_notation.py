@@ -1,5 +1,6 @@
 """The notation of the sites' files travels through their reports into the model, and decides what requests mean."""
 
+import json
 from dataclasses import replace
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from agent.features.streams.logic.window_requests import bindings
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.notation import Notation, parse_notation
+from agent.logic.serving.example_requests import example_requests
 from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.named.model_names import Column, ModelNames
 from agent.logic.training.data_report_filter import data_report
@@ -29,10 +31,10 @@ WHOLE = "x;y\n1;1\n2;2"
 
 @pytest.fixture
 def report(tmp_path):
-    def report_file(text, policy=GUARDED, decimal=""):
+    def report_file(text, policy=GUARDED, decimal="", dates="", types=None):
         path = tmp_path / "table.csv"
         path.write_text(text)
-        table, _ = read_local_data(LocalData(str(path), notation=parse_notation(decimal)), {})
+        table, _ = read_local_data(LocalData(str(path), notation=parse_notation(decimal, dates)), {}, types=types or {})
         return unpack(DataReport, pack(data_report(table.infos, UseReply((0, 1), (0, 1)), None, policy)))
 
     return report_file
@@ -97,6 +99,58 @@ def test_a_model_remembers_the_order_of_day_and_month(report):
     signature = train(report("x,y\n1/13/1970,1\n1/2/1970,2"), column_type="date")
     assert ask(signature, "x,y\n1/2/1970,2") == 1
     assert ask(signature, "x,y\n1/2/1970,2", "text/csv; dates=dmy") == 31
+
+
+LOCAL, IN_UTC, IN_VIENNA = (f"x,y\n1970-01-02T12:00{zone},1\n,2" for zone in ("", "Z", "+01:00"))
+HOURS_OF_LOCAL, HOURS_OF_UTC, HOURS_OF_OFFSETS = [6, 6, None], [6, 6, 5], [None, 6, 5]
+
+
+def ask_hours(signature):
+    """Return the hour that the model gets for 06:00 without a zone, in UTC and with an offset; None if refused."""
+    hours = []
+    for zone in "", "Z", "+01:00":
+        try:
+            hours.append(round(24 * ask(signature, f'{{"x": "1970-01-01T06:00{zone}", "y": 1}}')))
+        except UsageError as error:
+            if "a zone" not in error.why:
+                raise
+            hours.append(None)
+    return hours
+
+
+@pytest.mark.parametrize("policy", [GUARDED, EgressPolicy(has_secure_sum=True)])
+@pytest.mark.parametrize(
+    ("files", "hours"),
+    [
+        ([LOCAL], HOURS_OF_LOCAL),
+        (["x,y\n31-12-2024,1\n30-12-2024,2"], HOURS_OF_LOCAL),
+        ([IN_UTC], HOURS_OF_UTC),
+        ([IN_UTC.replace("Z", "+00:00")], HOURS_OF_UTC),
+        ([IN_VIENNA], HOURS_OF_OFFSETS),
+        ([IN_VIENNA.replace("+01:00", " -0500")], HOURS_OF_OFFSETS),
+        ([IN_VIENNA, IN_UTC], HOURS_OF_OFFSETS),
+        ([IN_VIENNA, LOCAL], HOURS_OF_LOCAL),
+        ([], HOURS_OF_LOCAL),
+    ],
+)
+def test_a_time_is_never_shifted_against_the_training_data(files, hours, policy, report):
+    reports = [report(text, policy, types={"x": "date"}) for text in files]
+    assert ask_hours(train(*reports, column_type="date")) == hours
+
+
+def test_a_stated_order_of_dates_does_not_hide_their_zones(report):
+    assert ask_hours(train(report(IN_VIENNA, dates="dmy", types={"x": "date"}), column_type="date")) == HOURS_OF_OFFSETS
+
+
+def test_a_job_with_noise_learns_no_zones_and_its_model_takes_no_offset(report):
+    local, zoned = (report(text, EgressPolicy(has_noise=True), types={"x": "date"}) for text in (LOCAL, IN_VIENNA))
+    assert local == zoned
+    assert ask_hours(train(local, column_type="date")) == HOURS_OF_LOCAL
+
+
+def test_the_example_request_of_a_model_that_needs_offsets_is_answered(report):
+    signature = train(report(IN_VIENNA, types={"x": "date"}), column_type="date")
+    assert ask(signature, json.dumps(example_requests(signature)[0].fields)) == 20088
 
 
 def test_an_older_site_may_have_had_another_notation(report):
