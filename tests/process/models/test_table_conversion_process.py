@@ -235,9 +235,11 @@ def test_models_that_wrap_pipelines_and_boosters(model, target, saved):
 def test_another_spelling_of_a_category_is_another_category():
     rows = ROWS.assign(city=np.array(["Rome", "Rome ", "007"])[GRADE])
     model = prepared(linear_model.Ridge()).fit(rows, AMOUNT)
-    check(convert(model), model, rows[:8].assign(city=["Rome", "Rome ", "Roma", "Oslo", "7", "?", "none", np.nan]))
+    check(convert(model), model, rows[:8].assign(city=["Rome", "Rome ", "Roma", "Oslo", "8", "?", "none", np.nan]))
     with pytest.raises(UsageError, match="did you mean 'Rome"):
         ask(convert(model), rows[:1].assign(city="rome"))
+    with pytest.raises(UsageError, match="did you mean '007'"):
+        ask(convert(model), rows[:1].assign(city="7"))
 
 
 def test_a_wide_model_takes_columns_by_name():

@@ -38,6 +38,7 @@ ANY_COLUMN: Final = "*"
 AS_TEXT: Final = "class as text"
 """The whole answer is a class, in plain text for the clients that accept it."""
 _ACCENTS: Final = re.compile("[\u0300-\u036f]")
+_CODE: Final = re.compile(r"(-?)([0-9]+)(?:\.([0-9]+))?")
 
 Cell: TypeAlias = float | str
 """A cell as the table stores it: a class is its number, a date its days since 1970, and a missing number NaN."""
@@ -71,8 +72,24 @@ class Column:
         return {composed(name).strip(): number for name, number in spelt.items()} | spelt
 
     def find_near_miss(self, text: str) -> str | None:
-        """Return a class that differs from the text only in letter case, blanks, accents or a final mark."""
-        return self._classes_by_letters.get(_reduce_to_letters(text))
+        """Return a class that differs from the text only in letter case, blanks, accents, a final mark or zeros."""
+        letters = _reduce_to_letters(text)
+        alike = self.find_codes(letters)
+        if self.has_mixed_codes:
+            alike = [name for name in alike if ("." in name) == ("." in letters)]
+        return self._classes_by_letters.get(letters) or next(iter(alike), None)
+
+    def find_codes(self, text: str) -> Sequence[str]:
+        """Return the classes that are the same number as the text, such as 0107 and 107.0 for 107."""
+        return self._classes_by_number.get(_strip_zeros(text), ())
+
+    @cached_property
+    def _classes_by_number(self) -> Mapping[str, Sequence[str]]:
+        found: dict[str, list[str]] = {}
+        for name in self.classes:
+            if number := _strip_zeros(name.strip()):
+                found.setdefault(number, []).append(name)
+        return found
 
     @cached_property
     def _classes_by_letters(self) -> Mapping[str, str]:
@@ -354,6 +371,14 @@ def load_version(version: str) -> str:
 
 def _reduce_to_letters(text: str) -> str:
     return "".join(_ACCENTS.sub("", unicodedata.normalize("NFKD", text)).casefold().split()).rstrip(".,;")
+
+
+def _strip_zeros(text: str) -> str:
+    """Return a number without the zeros that fill it; empty for any other text."""
+    if not (found := _CODE.fullmatch(text)):
+        return ""
+    sign, whole, fraction = found.groups("")
+    return f"{sign}{whole.lstrip('0')}.{fraction.rstrip('0')}"
 
 
 def _without_defaults(value: object) -> dict[str, object]:

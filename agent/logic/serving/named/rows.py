@@ -307,6 +307,12 @@ def _spell_category(column: Column, value: Any) -> Any:
     """Return the text for a category that is missing or a whole number; pandas often turns 17 into 17.0."""
     if value is None and column.may_be_missing:
         return ""
+    if isinstance(value, str) and (doubt := column.spelling.find_doubt(value)):
+        raise UsageError(
+            f"column {column.name!r}: the model may know {value[:SHOWN_CHARS]!r} in another spelling",
+            why=f"its rows had such codes only {doubt}",
+            mend="write it as they did; if it is a category of its own, push the model with rows that have it",
+        )
     if column.spelling.has_word_classes and not isinstance(value, bool):
         return value
     if column.spelling.has_float_texts and isinstance(value, int | float) and abs(value) <= FLOAT32_MAX:
@@ -356,10 +362,18 @@ def _class(column: Column, value: Any) -> int | None:
         if value and value not in column.exact_numbers and (meant := column.find_near_miss(value)):
             raise UsageError(
                 f"column {column.name!r}: the model does not know the category {value[:SHOWN_CHARS]!r}",
-                why="another letter case, blank, accent or mark makes another category",
+                why="another letter case, blank, accent, mark or zero makes another category",
                 mend=f"did you mean {meant[:SHOWN_CHARS]!r}?",
             )
         return column.exact_numbers.get(value or "", column.exact_numbers.get(OTHERS))
+    if column.is_exact and (codes := column.find_codes(str(value))):
+        if len(codes) > 1:
+            raise UsageError(
+                f"column {column.name!r}: the number {value} has several meanings",
+                why=f"the model has the categories {_listed([*codes])}",
+                mend="send the category as a text",
+            )
+        return column.exact_numbers[codes[0]]
     number = column.numbers.number("" if value is None else composed(str(value)))
     has_wrong_type = column.spelling.has_number_classes if isinstance(value, str) else column.spelling.has_word_classes
     if has_wrong_type and value is not None and column.numbers.is_for_others(number):

@@ -1,5 +1,6 @@
 """How the rows of a push wrote a column, so that a request's cell reaches the model's library in the same form."""
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -8,6 +9,7 @@ from agent.foundation.frozen_struct import Struct
 WITHOUT_ZONE: Final = "without"
 WITH_ZONE: Final = "with"
 TIME_FORMATS: Final = ("%Y-%m-%d", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%d %H:%M", "%Y-%m-%dT%H:%M")
+_WHOLE_NUMBER: Final = re.compile(r"([0-9]+)(\.0+)?")
 
 
 class Spelling(Struct):
@@ -40,6 +42,20 @@ class Spelling(Struct):
 
     Trained models have this field too.
     """
+
+    def find_doubt(self, text: str) -> str:
+        """Return how the rows write a code that differs from this text only in zeros; empty if there is no doubt."""
+        if not (found := _WHOLE_NUMBER.fullmatch(text)):
+            return ""
+        whole, fraction = found.groups()
+        bare = whole.lstrip("0") or "0"
+        if len(whole) < self.digits:
+            return f"with {self.digits} digits or more, so leading zeros may have been lost"
+        if whole != bare and 0 < self.bare_digits <= len(bare):
+            return "without leading zeros"
+        if fraction and self.digits:
+            return "without a point"
+        return "with a point, as in 12.0" if self.has_float_texts and not fraction else ""
 
     def write_day(self, day: str) -> str:
         """Return a day such as ``2024-12-31`` in a form that the column takes."""

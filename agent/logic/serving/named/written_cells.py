@@ -116,7 +116,7 @@ def _respell_category(column: Column, cell: str) -> str | None:
     _check_formula(column, text)
     if text.lower() in TRUTH:
         return _respell_truth(text, column.classes)
-    if column.has_mixed_codes:
+    if column.has_mixed_codes or len(column.find_codes(text)) > 1:
         return text
     number = _restore_whole_number(text)
     spellings = [_restore_float(text), str(number), text.replace("\N{NO-BREAK SPACE}", " ")]
@@ -143,13 +143,6 @@ def _respell_text(column: Column, cell: str) -> str | int | None:
         return None
     if text.lower() in TRUTH:
         return _respell_truth(text, column.spelling.truth_words)
-    padded = _PADDED_NUMBER.fullmatch(text)
-    if padded and 0 < column.spelling.bare_digits <= len(padded[1]):
-        raise UsageError(
-            f"column {column.name!r}: the model may know {text!r} as {padded[1]!r}",
-            why="its rows had such codes only without leading zeros",
-            mend="leave out the zeros; if they belong to the category, send it as JSON",
-        )
     if column.spelling.has_float_texts:
         return _restore_float(text)
     if column.spelling.digits:

@@ -123,11 +123,31 @@ def test_codes_beside_a_word_and_floats_as_texts_keep_their_category():
         served.ask(b"zip;size\n101;0\n")
 
 
+@pytest.mark.parametrize(
+    ("categories", "cells"),
+    [
+        (["0042", "0107", "1200"], ["107", "1200.0"]),
+        (["42", "107", "1200"], ["0107", "107.0"]),
+        (["4.5", "107.0", "12.0"], ["107"]),
+    ],
+)
+def test_a_text_with_other_zeros_than_the_rows_had_does_not_reach_catboost(categories, cells):
+    rows = pd.DataFrame({"zone": np.array(categories)[GRADE]})
+    model = catboost.CatBoostRegressor(**CAT, cat_features=["zone"], one_hot_max_size=9).fit(rows, AMOUNT)
+    served = push(model, rows=rows)
+    check_answers(served.ask(rows), ask_library(model, rows))
+    for cell in cells:
+        with pytest.raises(UsageError, match="in another spelling"):
+            served.ask(rows[:1].assign(zone=cell))
+
+
 def test_a_number_gets_zeros_only_up_to_the_shortest_code():
     rows = ROWS.replace({"Rome": "10"})
     model = encode(linear_model.Ridge()).fit(rows, AMOUNT)
-    unseen = rows.assign(city="7")
-    check_answers(push(model, rows=rows).ask(unseen.to_csv(index=False).encode()), ask_library(model, unseen))
+    served, unseen = push(model, rows=rows), rows.assign(city="8")
+    check_answers(served.ask(unseen.to_csv(index=False).encode()), ask_library(model, unseen))
+    with pytest.raises(UsageError, match="did you mean '007'"):
+        served.ask(rows.assign(city="7").to_csv(index=False).encode())
 
 
 def read_month(rows):

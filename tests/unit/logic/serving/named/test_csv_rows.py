@@ -88,6 +88,33 @@ def test_a_near_miss_of_a_category_is_refused(body):
         read_question(body.encode(), CURL, model(names))
 
 
+def read_code(classes, body):
+    column = Column("a", "class", classes=(*classes, "*"), is_exact=True)
+    names = ModelNames((column,), code="ab")
+    return column.classes[read_question(body.encode(), CURL, model(names)).rows[0]["a"]]
+
+
+@pytest.mark.parametrize(
+    ("known", "sent"),
+    [("0107", "107"), ("0107", "107.0"), ("0107", "00107"), ("107", "0107"), ("107", "107.0"), ("107.0", "107")],
+)
+def test_a_text_that_differs_from_a_code_only_in_zeros_is_a_near_miss(known, sent):
+    with pytest.raises(AtollError, match=f"does not know the category.*did you mean '{known}'"):
+        read_code([known, "x"], json.dumps({"a": sent}))
+    assert read_code([known, "x"], '{"a": "1070"}') == "*"
+
+
+@pytest.mark.parametrize("body", ['{"a": 107}', '{"a": 107.0}', "a\n107", "a\n107.0"])
+def test_a_number_finds_its_only_code_whatever_the_other_categories_are(body):
+    assert read_code(["0107", "0042", "00042"], body) == "0107"
+
+
+@pytest.mark.parametrize("body", ['{"a": 42}', '{"a": 42.0}', "a\n42"])
+def test_a_number_that_fits_two_codes_is_refused(body):
+    with pytest.raises(AtollError, match="'042'"):
+        read_code(["042", "0042"], body)
+
+
 def test_an_extra_column_is_ignored_and_says_nothing_about_the_notation():
     start = b"ward;day;age;bmi;Remarks\n1;1970-01-01;"
     row = {"ward": 1, "day": "1970-01-01", "age": 61, "bmi": 5}
