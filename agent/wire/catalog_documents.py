@@ -634,6 +634,8 @@ class Job(Body):
     """``NAME:VERSION`` of the model for which it publishes its LoRA adapter; empty: it publishes a whole model."""
     labels_results: bool = omitted(False)
     """The files of its result carry its residency. Those of earlier jobs stay the same to the bit."""
+    refuses_rounding: bool = omitted(False)
+    """It checks its shared dataset's samples for long numbers. Jobs of release 0.6 go on with rounded ones."""
 
     @property
     def result_label(self) -> tuple[str, ...]:

@@ -376,7 +376,7 @@ def _upload_and_submit(prepared: _PreparedJob, given: GivenFigures, caller: Call
     if has_choice(job, prepared.file_keys, prepared.built, given):
         job = with_chosen_exchange(job, prepared.file_keys, find_basis(client, job, prepared.built, given))
     job = replace(job, contract=prepared.replaced.contract, is_start_altered=prepared.is_start_altered)
-    job = replace(job, labels_results=bool(job.residency))
+    job = replace(job, labels_results=bool(job.residency), refuses_rounding=bool(job.shared_name))
     author = key_id(caller.signer.public_key())
     if prepared.is_publishers or is_submitter(client, author):
         job = replace(job, id=own_job_id(job.id, author))

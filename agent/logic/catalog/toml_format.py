@@ -102,6 +102,7 @@ _JOB_KEYS_ADDED = (
     "cuts_quantized_updates",
     "publish_base",
     "labels_results",
+    "refuses_rounding",
 )
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 _TABLES = {name: kind for name, kind in KINDS.items() if kind.table is not None}

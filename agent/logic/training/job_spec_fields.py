@@ -15,11 +15,12 @@ from agent.wire.messagepack_codec import pack
 def terms_digest(job: Job) -> bytes:
     """Return the SHA-256 of the terms.
 
-    ``submitted_ms``, ``ties_once``, ``labels_results`` and the fields for the gate of the publication are left out,
-    because older commands drop them when they pause a job.
+    ``submitted_ms``, ``ties_once``, ``labels_results``, ``refuses_rounding`` and the fields for the gate of the
+    publication are left out, because older commands drop them when they pause a job.
     """
     terms = replace(job, is_paused=False, is_cancelled=False, begin_by_s=0, submitted_ms=0, labels_results=False)
     terms = replace(terms, publish_if_worse=False, is_start_altered=False, extension=NO_EXTENSION, ties_once=False)
+    terms = replace(terms, refuses_rounding=False)
     return sha256(b"atoll job terms 1\0" + pack(terms)).digest()
 
 

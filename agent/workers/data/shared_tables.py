@@ -2,14 +2,14 @@
 
 import json
 from collections.abc import Iterable, Sequence
-from itertools import chain
+from itertools import chain, compress
 from pathlib import Path
 from typing import Any
 
 import torch
 
 from agent.logic.bundles.code_bundle import CodeBundle
-from agent.logic.bundles.column_kinds import DIGITS, NESTED, NUMBERS, TEXT, TOKEN_IDS, column_name
+from agent.logic.bundles.column_kinds import DIGITS, FLOAT32_EXACT_MAX, NESTED, NUMBERS, TEXT, TOKEN_IDS, column_name
 from agent.logic.bundles.notation import Notation
 from agent.logic.datasets.index import decode_index
 from agent.logic.training.shard_selection import INDEX_FILE, shard_file
@@ -27,9 +27,10 @@ Selection = Iterable[tuple[int, Sequence[int]]]
 class SharedTables:
     """Reads samples from the trainer's folder of shards. It keeps only the shard that it has read last in memory."""
 
-    def __init__(self, folder: Path, bundle: CodeBundle) -> None:
-        """``bundle``: has the job's ``classes`` and ``types``."""
+    def __init__(self, folder: Path, bundle: CodeBundle, *, refuses_rounding: bool = False) -> None:
+        """``bundle``: has the job's ``classes`` and ``types``. ``refuses_rounding``: as in ``Job``."""
         self._folder = folder
+        self._refuses_rounding = refuses_rounding
         self.index = decode_index((folder / INDEX_FILE).read_bytes())
         self._first_ids = self.index.first_sample_ids()
         self._classes = {column_name(declared.column): declared.names for declared in bundle.classes}
@@ -81,9 +82,11 @@ class SharedTables:
             return self._converted(key, values, sample_ids)
         if is_text or column.kind == "nested":
             return Typed(values, TEXT if is_text else NESTED)
-        if column.needs_type:
+        numbers = torch.as_tensor(values, dtype=torch.float64).float()
+        # An index that release 0.6 has written marks no column, so only the samples can tell.
+        if column.needs_type or (self._refuses_rounding and _is_rounded(values, numbers)):
             return Typed(TypeNeeded(key, "the shared dataset", DIGITS), NUMBERS)
-        return Typed(torch.as_tensor(values, dtype=torch.float64).float(), NUMBERS)
+        return Typed(numbers, NUMBERS)
 
     def _converted(self, name: str, values: ShardColumn, sample_ids: Sequence[int]) -> Typed:
         """Convert a column that the job names in ``classes`` or ``types``, as that of a private table."""
@@ -95,6 +98,16 @@ class SharedTables:
         cells.pack()
         typed = columns_of(cells, self._classes, self._types, "", may_have_total=False)[name]
         return Typed(typed.refusal, typed.kind) if typed.refusal else typed
+
+
+def _is_rounded(values: ShardColumn, numbers: torch.Tensor) -> bool:
+    """Whether float32 has changed a long number. Python compares an integer with a float exactly."""
+    is_long = numbers.abs() >= FLOAT32_EXACT_MAX
+    if not is_long.any():
+        return False
+    exact = values.tolist() if isinstance(values, torch.Tensor) else values
+    pairs = compress(zip(exact, numbers.tolist(), strict=True), is_long.tolist())
+    return any(value != number and abs(value) > FLOAT32_EXACT_MAX for value, number in pairs)
 
 
 def _joined(parts: Sequence[Any]) -> ShardColumn:

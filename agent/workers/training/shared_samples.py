@@ -92,9 +92,10 @@ class SharedSamples:
 class SharedData:
     """The shared dataset of one job."""
 
-    def __init__(self, data: LocalData, bundle: CodeBundle) -> None:
-        """``data``: must be shared."""
-        self._tables, self._shuffle_key = SharedTables(Path(data.path), bundle), data.shuffle_key
+    def __init__(self, data: LocalData, bundle: CodeBundle, *, refuses_rounding: bool = False) -> None:
+        """``data``: must be shared. ``refuses_rounding``: as in ``Job``."""
+        self._tables = SharedTables(Path(data.path), bundle, refuses_rounding=refuses_rounding)
+        self._shuffle_key = data.shuffle_key
 
     @property
     def columns_with_gaps(self) -> set[str]:

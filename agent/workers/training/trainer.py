@@ -333,7 +333,7 @@ class Trainer:
     def _read_tables(
         self, job: Job, data: LocalData, bundle: CodeBundle, row_files: Sequence[int]
     ) -> tuple[ColumnTable, ColumnTable]:
-        self._shared = SharedData(data, bundle) if data.is_shared else None
+        self._shared = SharedData(data, bundle, refuses_rounding=job.refuses_rounding) if data.is_shared else None
         if self._shared is not None:
             return self._shared.fixed_tables(job)
         with overwritten():  # the code must not find in memory what a query leaves out

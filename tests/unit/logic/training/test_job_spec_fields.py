@@ -32,6 +32,7 @@ def test_every_number_is_a_term_but_those_that_pausing_and_cancelling_change() -
         "publish_if_worse",
         "is_start_altered",
         "labels_results",
+        "refuses_rounding",
         "ties_once",
     }
     assert idle(JOB.privacy, lambda privacy: replace(JOB, privacy=privacy)) == set()

@@ -157,6 +157,23 @@ def test_long_numbers_need_a_type_and_then_keep_all_digits(tmp_path) -> None:
             read(*types)
 
 
+@pytest.mark.parametrize(
+    ("kind", "cells"), [("integer", [7, 2**24 + 1]), ("integer", [7, 2**60 + 1]), ("number", [None, 2**60 + 1])]
+)
+def test_only_an_old_job_rounds_long_numbers_that_the_push_has_not_marked(tmp_path, kind, cells) -> None:
+    rows = [{"code": cell, "round": 2**30, "share": 0.1} for cell in cells]
+    write_shards(tmp_path, [rows], [rows], code=kind, round="integer", share="number")
+    data = LocalData(str(tmp_path), shuffle_key="job a")
+
+    old, _ = SharedData(data, BUNDLE).fixed_tables(JOB)
+    assert old["code"].tolist()[1] == cells[1] - 1
+    new, _ = SharedData(data, BUNDLE, refuses_rounding=True).fixed_tables(JOB)
+    assert new["round"].equal(old["round"])
+    assert new["share"].equal(old["share"])
+    with pytest.raises(ColumnUnclear, match=r'set types = . code = "int64"'):
+        new["code"]
+
+
 def test_a_cell_that_does_not_fit_is_named_by_its_sample(tmp_path) -> None:
     with pytest.raises(ClassUndeclared, match="sample 5 has 'dog' in column 'label'"):
         held_out(tmp_path, classes=(Classes("label", ("", "cat")),))
