@@ -1,6 +1,6 @@
 """Decides from a job's metrics whether its model is held back instead of published.
 
-A model is held back only on clear evidence: it is worse than the one that it started from or the served one, it is no
+A model is held back only on evidence: it is worse than the one that it started from or the served one, it is no
 better than guessing, it refuses requests that the served one takes, it ignores its input, a job with ``epsilon`` has
 used next to no rows, or the recipe ``causal-lm`` has no token or no loss to show. Only figures that have left the sites
 already are read, so this costs no privacy.
@@ -133,7 +133,20 @@ def check_served(job: Job, served: ServedVersion, result: Metrics, noise: float)
         return ModelCheck(CheckResult.NOT_MEASURED, why)
     is_same_code = (served.job.code, served.job.base) == (job.code, job.base)
     earlier = tuple((name, value) for name, value in served.result.all_metrics if is_same_code or name not in OF_CODE)
-    return _compare_on_same_rows(job, Measurement(earlier), Measurement(result), noise, "in the served version")
+    when = "in the served version"
+    check = _compare_on_same_rows(job, Measurement(earlier), Measurement(result), noise, when)
+    if check.result == CheckResult.NOT_MEASURED and (fall := _find_far_fall(job, earlier, result, noise)):
+        # Few or other rows may explain it, but they do not show that the new model is as good as the working one.
+        return ModelCheck(CheckResult.FAILED, f"{fall.text} {when}")
+    return check
+
+
+def _find_far_fall(job: Job, start: Metrics, result: Metrics, noise: float) -> _Change | None:
+    """Return a deciding metric that is far worse, unless another is clearly better."""
+    changes = _measure_changes(job, dict(start), dict(result), noise)
+    if any(change.gain > change.margin for change in changes):
+        return None
+    return next((change for change in changes if change.is_far_worse), None)
 
 
 def _compare_on_same_rows(job: Job, start: Measurement, result: Measurement, noise: float, when: str) -> ModelCheck:
@@ -165,9 +178,7 @@ def compare(
     after = dict(result)
     if not (before.get("holdout") and after.get("holdout")):
         return ModelCheck(CheckResult.NOT_MEASURED, "the sites have not reported metrics of both models")
-    changes = [
-        _measure_change(job, metric, before, after, noise) for metric in _choose_metrics(job, {*before} & {*after})
-    ]
+    changes = _measure_changes(job, before, after, noise)
     if not changes:
         return ModelCheck(CheckResult.NOT_MEASURED, "no metric is known to decide; name one as best in the job file")
     doubtful = [change for change in changes if change.is_far_worse and -change.gain <= widening * change.margin]
@@ -206,6 +217,12 @@ def _choose_metrics(job: Job, known: set[str]) -> list[str]:
         return [job.best]
     shares: list[str] = [name for name in SHARES if name in known]
     return shares or [name for name in ERRORS if name.removeprefix("-") in known][:1]
+
+
+def _measure_changes(job: Job, before: dict[str, float], after: dict[str, float], noise: float) -> list[_Change]:
+    if not (before.get("holdout") and after.get("holdout")):
+        return []
+    return [_measure_change(job, metric, before, after, noise) for metric in _choose_metrics(job, {*before} & {*after})]
 
 
 def _measure_change(job: Job, metric: str, before: dict[str, float], after: dict[str, float], noise: float) -> _Change:
@@ -387,7 +404,7 @@ def explain_hold(
         ONLY_NOISE if is_noise else "",
         ONLY_TENSORS if loses_names else "",
         _describe_failure("it is clearly worse than its start", start),
-        _describe_failure("it is clearly worse than the served version", served),
+        _describe_failure("it is worse than the served version", served),
         IGNORES_INPUT if is_constant else "",
         _describe_failure(ONLY_GUESSES, learning),
         REFUSES_ROWS if loses_rows else "",
