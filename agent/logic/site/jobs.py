@@ -359,7 +359,7 @@ class SiteJobContext:
             asked = ", ".join(job.residency) or "anywhere"
             return (
                 f"what is learned from dataset '{job.dataset}' may be in {', '.join(label)} only; "
-                f"the job's residency is {asked}"
+                f"the job's residency is {asked}, so set residency in its file"
             )
         return ""
 

@@ -137,6 +137,7 @@ from agent.logic.federation.state.job_register_transitions import (
 from agent.logic.federation.state.metric_averaging import metrics_of_round, pooled_counts
 from agent.logic.federation.state.sum_results import Stall, SumOutcome
 from agent.logic.training.built_in_metrics import metrics_from
+from agent.logic.training.code_report_filter import NO_EXAMPLE_HERE
 from agent.wire import mesh_calls
 from agent.wire.catalog_documents import SUM_SITES_MAX, JobLength
 from agent.wire.limits import CHUNK_BYTES, MESH_BODY_BYTES_MAX
@@ -1197,6 +1198,8 @@ class Aggregator:
             self._is_alone = True  # some site made a range that does not fit
             self._start("sum ranges", now)
             return
+        if reason == NO_EXAMPLE_HERE:  # the site may have data, and keep them from this job
+            reason = self._context.refusal(self._job) or reason
         self._failed(reason, now, cause)
 
     def _failed(self, reason: str, now: float, cause: Cause = "") -> None:

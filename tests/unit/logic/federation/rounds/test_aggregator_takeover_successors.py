@@ -14,7 +14,7 @@ from agent.logic.federation.rounds.aggregator_takeover import (
     UNABLE,
 )
 from agent.logic.federation.state.events import Called, Initialise, WorkFailed
-from agent.logic.training.code_report_filter import NEEDS_DATA, NO_PYTORCH
+from agent.logic.training.code_report_filter import NEEDS_DATA, NO_EXAMPLE_HERE, NO_PYTORCH
 from agent.wire.mesh_calls import Declined, Done, Reply, TakeOver
 from tests.unit.logic.federation.federated_site import ANNA, BERT, JOB, ME, Bench, answered, asked, job, of, value
 
@@ -56,6 +56,17 @@ def test_the_job_goes_on_if_another_site_takes_over(cause: str) -> None:
     assert bench.machine.value is not None
     assert bench.machine.value.state == "running"
     assert len(of(bench.effects, Initialise)) == 1
+
+
+def test_a_site_that_keeps_its_data_from_the_job_says_why_instead_of_asking_for_an_example() -> None:
+    bench = Bench(job(), ANNA, BERT).start()
+    bench.run_to(3.0)
+    (work,) = of(bench.effects, Initialise)
+    bench.around.refuses = "the job's residency is anywhere"
+    bench.step(WorkFailed(work.token, NO_EXAMPLE_HERE, (), "site"))
+    answer_all(bench, Declined(CANNOT_AGGREGATE), Declined(CANNOT_AGGREGATE))
+    assert bench.machine.value is not None
+    assert bench.machine.value.reason == "no site can begin the job: the job's residency is anywhere"
 
 
 def test_the_job_ends_at_once_if_no_site_can_read_its_data() -> None:
