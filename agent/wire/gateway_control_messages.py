@@ -92,6 +92,8 @@ class LocalModel(Struct):
     """For an adapter: the version that it changes."""
     load_us: Counter = 0
     """The time to load an adapter that is ready, but not in its engine's memory."""
+    lacks_code: bool = False
+    """It answers only tensors, because this site has refused its job's code and no other runs that."""
 
     @property
     def is_about_to_be_ready(self) -> bool:

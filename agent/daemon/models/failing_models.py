@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from agent.daemon.core.findings import Audience, Finding, Severity, for_each
 from agent.foundation.ids import SiteId
+from agent.logic.site.models.awaited_code import code_key
 from agent.logic.site.site import Site
 from agent.wire.gateway_control_messages import FailingModel, Traffic, model_key
 
@@ -63,6 +64,26 @@ def crashing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
     )
     remedy = "have its owner change those requests, or revoke its token; atoll model logs has the engine's failures"
     yield from for_each("crashing-applications", "problem", sentences, remedy)
+
+
+def list_unapproved_code(site: Site) -> dict[str, str]:
+    """Return what follows from each job's code that every serving site has refused, by its ``name:version``."""
+    awaited = site.versions.awaited_code
+    items = site.site_models.items
+    lacking = {key: item.version for key, item in items.items() if awaited.is_refused(item.version)}
+    deployed = site.versions.deployed() if lacking else {}
+    found = {}
+    for key, version in lacking.items():
+        code = items[code_key(version)]
+        former = awaited.find_replaced(key)
+        if former is None and deployed.get(version.name) != version.version:
+            continue
+        answering = model_key(version.name, (former or version).version)
+        servers = (m for m in site.swim.members().values() if m.state == "alive" and answering in m.ready)
+        if all(code_key(version) in member.refused for member in servers):  # any other may be starting it
+            effect = f"version {former.version} still responds" if former else "all requests but tensors fail"
+            found[f"{version.name}:{code.version.version}"] = f"no site runs it, so {effect}; {code.reason}"
+    return found
 
 
 def _name_versions(site: Site) -> dict[bytes, str]:

@@ -13,7 +13,7 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Audience, Finding, problem_if
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.state_machine_driver import Driver
-from agent.daemon.models.failing_models import why_failing
+from agent.daemon.models.failing_models import list_unapproved_code, why_failing
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.models.unfit_sites import passed_over, why_unfit
 from agent.drivers.system.clock import monotonic_s
@@ -26,6 +26,7 @@ from agent.logic.serving.token_authentication import LOCAL
 from agent.logic.site.entries_in_force import list_entries
 from agent.logic.site.gateway_view import known_models, view_of
 from agent.logic.site.model_load_overrides import ALL
+from agent.logic.site.models.awaited_code import WAITS_FOR_CODE
 from agent.logic.site.models.devices import device_name
 from agent.logic.site.models.handovers import HANDED_OVER
 from agent.logic.site.models.lifecycle import ModelState
@@ -224,10 +225,12 @@ class AdminModels:
         reason = item.reason or self._decided(item.version)
         if item.stage == "loading":
             reason = self._driver.site.versions.bases.why_waiting(item.version) or reason
+        key = model_key(item.version.name, item.version.version)
+        if (former := self._driver.site.versions.awaited_code.find_replaced(key)) is not None:
+            reason = f"{WAITS_FOR_CODE}; version {former.version} responds until then"
         if not reason and item.version.name in self._driver.site.versions.handovers.kept:
             reason = HANDED_OVER
         if item.is_failing and not item.reason:
-            key = model_key(item.version.name, item.version.version)
             reason = why_failing(self._inference.traffic, self._driver.site.me, key)
         is_broken = item.stage == "refused" and not (item.unable or item.is_forbidden)
         if is_broken and not item.version.kind.is_attached:
@@ -236,7 +239,7 @@ class AdminModels:
 
     def troubles(self) -> dict[str, str]:
         """Why models are not served that should be, by ``name:version``."""
-        return {
+        return list_unapproved_code(self._driver.site) | {
             _named(item): self._reason(item)
             for item in self._driver.site.site_models.items.values()
             if item.is_stuck or item.is_damaged or (item.stage == "refused" and not (item.unable or item.is_forbidden))

@@ -50,6 +50,8 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
     def fails_at(site: SiteId) -> bool:
         return is_failing((site, key), now_s, application) or state.site_latency.engine_rest_s(site, key, now_s) > 0
 
+    if _lacks_code(state, routing):
+        return False
     if not state.eligibility(routing).removed and not fails_at(state.view.site):
         return True
     if state.audit_fault:
@@ -71,6 +73,11 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
     for remote in usable[:WATCHED_SITES]:  # or a site without requests would not notice that it is cut off
         state.checks.rely_on(remote, now_s)
     return bool(usable)
+
+
+def _lacks_code(state: SiteState, routing: RoutingRequest) -> bool:
+    local = state.local(routing.model.key)
+    return local is not None and local.lacks_code
 
 
 def _without_failing_sites(state: SiteState, routing: RoutingRequest) -> RoutingRequest:
@@ -139,6 +146,8 @@ def first_available(
 
 
 def _explain(state: SiteState, routing: RoutingRequest, now_s: float) -> str:
+    if _lacks_code(state, routing):
+        return f"no site runs the code of its job; atoll model status {routing.model.name} says why"
     if state.audit_fault:
         return f"it cannot forward requests: {state.audit_fault}"
     if not state.eligibility(routing).removed or state.router.can_answer(routing, now_s):

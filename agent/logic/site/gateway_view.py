@@ -11,6 +11,8 @@ from agent.logic.identity.publishers import find_holder, holders_in, may_use_mod
 from agent.logic.membership.member_addresses import has_one_port, is_hidden
 from agent.logic.routing.policy_residency_labels import PolicyLabel, forwarded_label
 from agent.logic.site.mesh.inbound_reachability import closed_reason, unreachable_reason
+from agent.logic.site.models.awaited_code import WAITS_FOR_CODE
+from agent.logic.site.models.lifecycle import ModelState
 from agent.logic.site.models.scaling_machine import Loadable
 from agent.logic.site.site import Site
 from agent.wire.catalog_documents import ModelVersion, Policy
@@ -70,6 +72,7 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
     """The versions that this site is to serve."""
     watched = site.site_blobs.rollouts.counted_models()
     previous_keys = _find_previous_keys(site)
+    waiting = site.versions.awaited_code.list_waiting()
     return tuple(
         LocalModel(
             key,
@@ -78,9 +81,8 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
             # A request that has waited for the model needs its job's code too.
             site.site_models.can_answer(item.version.name, item.version.version)
             if item.version.name in site.placement.loadable
-            else item.stage == "ready",
-            # Applications read this in errors, and an upstream's reason has its address and its other models.
-            UPSTREAM_NOT_READY if item.reason and item.version.kind.needs_upstream else item.reason,
+            else item.stage == "ready" and key not in waiting,
+            WAITS_FOR_CODE if key in waiting else _reason_for_applications(item),
             item.version.residency,
             item.metadata,
             item.service_us,
@@ -95,9 +97,15 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
             outlasts_drain=site.site_blobs.outlasts_drain(key),
             base_key=_base_key(item.version),
             load_us=item.load_us,
+            lacks_code=site.versions.awaited_code.is_refused(item.version),
         )
         for key, item in sorted(site.site_models.items.items())
     )
+
+
+def _reason_for_applications(item: ModelState) -> str:
+    """Applications read this in errors, and an upstream's reason has its address and its other models."""
+    return UPSTREAM_NOT_READY if item.reason and item.version.kind.needs_upstream else item.reason
 
 
 def _base_key(version: ModelVersion) -> bytes:

@@ -257,6 +257,18 @@ def test_texts_are_answered_also_after_a_restart(sites: list[Daemon], work: Path
     assert never["probabilities"]["high"] < daily["probabilities"]["high"]
     assert "goes with" in shop.cli("model", "retire", f"texts:{submitted['id']}-load", ok=False).stderr
 
+    (work / "texts.py").write_text(TEXTS.replace("text.count", "text.lower().count"))
+    (work / "texts.toml").write_text("publish_if_worse = true\n" + (work / "texts.toml").read_text())
+    changed = sites[0].json("job", "submit", str(work / "texts.toml"))
+    waiting = f"no site runs it, so version {submitted['id']} still responds"
+    wait_for(lambda: "responds until" in shop.model("texts", changed["id"])["reason"], 300, "it waits", sites)
+    wait_for(lambda: waiting in shop.cli("doctor", ok=False).stdout, 120, "the doctor tells", sites)
+    for site in sites[:3]:
+        assert curl(site, "texts/ask", "-d", "daily")[0] == 200
+    shop.cli("code", "approve", changed["code"][:12])
+    wait_for(lambda: curl(shop, "texts/available")[1].get("answered_by") == f"texts:{changed['id']}", 200, of=sites)
+    assert curl(shop, "texts/ask", "-d", "daily")[0] == 200
+
 
 @pytest.mark.prove  # it fetches packages from pip's index
 def test_the_packages_of_the_job_prepare_a_photo(sites: list[Daemon], work: Path) -> None:

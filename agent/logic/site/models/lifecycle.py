@@ -177,6 +177,8 @@ class SiteModels:
         self._accuracy_required = accuracy_required
         self.find_accuracy_obstacle: Callable[[ModelVersion, AccuracyRequirement], str] = lambda _version, _judged: ""
         """Why this site's settings do not let it measure a version; empty if they do."""
+        self.is_waiting_for_code: Callable[[bytes], bool] = lambda _key: False
+        """See ``AwaitedCode.is_waiting``."""
         self._skipped: dict[str, tuple[str, AccuracyRequirement | None, str]] = {}
         """For each model, the last version whose measurement was skipped, the terms and why. It outlasts unloading."""
         self._is_held, self._fetch, self._crashes = is_held, fetch, crashes
@@ -390,7 +392,9 @@ class SiteModels:
         return key in self.items and self.items[key].version.kind.is_adapter
 
     def can_answer(self, name: str, version: str) -> bool:
-        """Whether a version is ready, and does not wait for the worker with its job's code to start."""
+        """Whether a version is ready, and does not wait for its job's code to start, here or at any site."""
+        if self.is_waiting_for_code(model_key(name, version)):
+            return False
         item, code = (self.items.get(model_key(name, variant)) for variant in (version, load_version(version)))
         is_starting = code is not None and code.version.kind.is_attached and code.stage not in ("ready", "refused")
         return item is not None and item.stage == "ready" and not is_starting

@@ -433,7 +433,8 @@ class SiteBlobs:
         self._update_record(LocalChanged(serving=self._serving()), now)
 
     def _serving(self) -> tuple[Served, ...]:
-        items = sorted(entry for entry in self.site_models.items.items() if entry[0] not in self.versions.candidates)
+        hidden = self.versions.candidates | self.versions.awaited_code.list_waiting()
+        items = sorted(entry for entry in self.site_models.items.items() if entry[0] not in hidden)
         # Only the first few have room for their token times, and requests for adapters are routed by their base's.
         items.sort(key=lambda entry: (not entry[1].version.kind.engine, entry[1].version.kind.is_adapter))
         serving = [

@@ -26,6 +26,7 @@ from agent.logic.serving.named.model_names import needs_code
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.model_load_overrides import ModelOverrides
 from agent.logic.site.models.adapter_bases import AdapterBases, DeployedAdapter
+from agent.logic.site.models.awaited_code import AwaitedCode
 from agent.logic.site.models.handovers import Handovers, Move
 from agent.logic.site.models.interim_versions import InterimVersions
 from agent.logic.site.models.lifecycle import SiteModels
@@ -72,6 +73,8 @@ class ModelVersions:
         self.abilities = abilities
         """What this machine can do now."""
         self.stand_ins = stand_ins
+        self.awaited_code = AwaitedCode(site_models, index)
+        site_models.is_waiting_for_code = self.awaited_code.is_waiting
         self.bases: AdapterBases = rollouts.bases
         self.handovers = Handovers(place_of(claims), swim, identities, self.shortlists, self.bases)
         self.candidates: set[bytes] = set()
@@ -145,6 +148,7 @@ class ModelVersions:
     def to_serve(self, placed: Sequence[Placement], now: float) -> list[ModelVersion]:
         """All versions to serve here: placed by the catalog, overridden, or kept for a while."""
         place = self._claims.jurisdiction
+        self._note_replaced_versions()
         self.handovers.update(self._list_moves(placed), self.list_adapters, now)
         placed = [placement for placement in placed if placement.deployment.model not in self.handovers.kept]
         planned = self._planned(placed)
@@ -163,7 +167,7 @@ class ModelVersions:
         former += self._former_adapters([*chosen, *former])
         chosen += former
         kept = self.bases.without_baseless(self._kept_for_successor(chosen))
-        self.is_awaiting_successor = bool(kept or former or self.stand_ins.versions)
+        self.is_awaiting_successor = bool(kept or former or self.stand_ins.versions or self.awaited_code.list_waiting())
         found = [*chosen, *kept]
         present = {(v.name, v.version) for v in found}
         moving = (move.served for move in self.handovers.kept.values())
@@ -178,6 +182,33 @@ class ModelVersions:
         found += self._loads_for(found)
         tried = (self._rollouts.model(rollout.model, rollout.version) for rollout in self._rollouts.running())
         return self.bases.add_bases(found, filter(None, tried))
+
+    def _note_replaced_versions(self) -> None:
+        """Tell ``awaited_code`` which working versions are about to be replaced.
+
+        A rollout with ``better_on`` does not count, because it switches only to a version that has answered.
+        """
+        loads = load_versions(self._catalog, self._site_jobs)
+        trained = self._not_retired() if loads else []
+        deployed = self._rollouts.deployed
+        served_elsewhere = {v.name: v for v, _ in trained if model_key(v.name, v.version) in self._index.ready}
+        formers = {}
+        named_by_admin = set()
+        for version, _ in newest(trained):
+            successor = version.version
+            deployment = deployed.deployment(version.name)
+            if deployment is not None and deployment.is_active:
+                if deployment.rollout and deployment.rollout.better_on:
+                    continue
+                successor = deployment.version
+                if not deployed.is_from_job(deployment):
+                    named_by_admin.add(version.name)
+            # A site that is new to the model must wait too, or others would follow its announcement.
+            last = self.stand_ins.last_served().get(version.name)
+            former = served_elsewhere.get(version.name) if last is None else self._usable(last)
+            if former is not None and former.version != successor and not self._site_models.is_refused(former):
+                formers[version.name] = former
+        self.awaited_code.update(formers, loads, named_by_admin)
 
     def _follow_bases(self, chosen: Sequence[ModelVersion], lacking: Collection[bytes]) -> list[ModelVersion]:
         """Note which models this site serves, and leave out the adapters of others. ``lacking``: see ``unable``."""
@@ -421,6 +452,7 @@ class ModelVersions:
                 and name not in given_up
                 and successor != version
                 and model_key(name, version) not in self.candidates
+                and not self.awaited_code.is_waiting(model_key(name, version))
                 and model_key(name, successor) not in ready
                 and self._may_stay(current := self._catalog.model(name, version) or item.version)
                 and not (current.is_retired and self._is_held_up(name, successor))
@@ -445,7 +477,7 @@ class ModelVersions:
     def _ready(self) -> set[bytes]:
         """Keys of the versions that this site or a living member serves."""
         found = {key for key, item in self._site_models.items.items() if item.stage == "ready"}
-        return (found - self.candidates).union(self._index.ready)
+        return (found - self.candidates).union(self._index.ready) - self.awaited_code.list_waiting()
 
     def _answered(self) -> set[bytes]:
         """As ``_ready``, without the versions that only drained members have."""

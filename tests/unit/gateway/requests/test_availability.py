@@ -10,7 +10,7 @@ from agent.gateway.requests.availability import can_get_answer, first_available
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.outlier_detection import COPY_WAIT_S, FAILURES_IN_A_ROW, PAUSE_S_MAX
 from agent.logic.serving.request_endings import Ending
-from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange
+from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served
 from agent.wire.model_inventory import REFUSED, failing_key, pack_inventory
@@ -38,6 +38,14 @@ def ask(state, hubs, ending, now_s=0.0, application="phone"):
 def test_a_hub_that_takes_no_request_does_not_count(change):
     assert not can_get_answer(tower(replace(HUB, **change)), ROUTING, "phone", 0.0)
     assert can_get_answer(tower(replace(HUB, **change), OTHER_HUB), ROUTING, "phone", 0.0)
+
+
+def test_a_model_whose_code_runs_nowhere_is_not_available():
+    state = SiteState(GatewayLimits())
+    local = LocalModel(KEY, "chat", "1", True, "", (), "", 0, lacks_code=True)
+    state.apply(ViewChange(bytes(32), "tower", "DE", False, local=(local,), known=(ROUTING.model,), sites=(HUB,)))
+    with pytest.raises(Busy, match="no site runs the code"):
+        first_available(state, [ROUTING], "phone", 0.0)
 
 
 def test_a_busy_hub_counts_and_an_unreachable_one_does_not():
