@@ -10,8 +10,10 @@ from typing import TextIO
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client, settings
 from agent.cli.shared.csv_tables import export_table
+from agent.cli.shared.incomplete_reports import INCOMPLETE
 from agent.cli.shared.ledger_output import LedgerOutput
 from agent.cli.shared.output import clean, print_json, print_table, size, utc
+from agent.cli.shared.reporting import note
 from agent.cli.shared.site_queries import list_members, read_status
 from agent.cli.shared.text_files import create_private, open_text, unreadable, unwritable
 from agent.drivers.system.feature_registry import load_part
@@ -25,6 +27,7 @@ from agent.wire.answers.audit import (
     AuditReport,
     AuditVerification,
     CommandRow,
+    GapRow,
     RelayedRow,
     ReviewRow,
     SentRow,
@@ -72,7 +75,7 @@ def verify(args: argparse.Namespace) -> int:
             _print_witness(witness.name, witness.sequence, witness.seen_at)
         for text in found.alarms:
             print(f"alarm: {clean(text)}")
-    return _conclude(found.findings, len(found.witnesses), as_json=args.json)
+    return _conclude(found.findings, len(found.witnesses), found.gaps, as_json=args.json)
 
 
 def accept(args: argparse.Namespace) -> int:
@@ -154,7 +157,7 @@ def _verify_file(args: argparse.Namespace) -> int:
             _print_witness(name, witness.sequence, witness.seen_ms / 1000)
         if _print_relayed(proven.relayed, proven.name):
             print()
-    return _conclude(list(proven.findings), len(proven.witnesses), as_json=args.json)
+    return _conclude(list(proven.findings), len(proven.witnesses), (), as_json=args.json)
 
 
 def _lines(file: TextIO) -> Iterator[str]:
@@ -169,17 +172,28 @@ def _print_witness(name: str, sequence: int, seen_at: float) -> None:
     print(f"  {clean(name)} witnessed its end at entry {sequence}, {at}")
 
 
-def _conclude(findings: list[str], witnesses: int, *, as_json: bool) -> int:
+def _conclude(findings: list[str], witnesses: int, gaps: Sequence[GapRow], *, as_json: bool) -> int:
     if findings:
         raise Refused("the audit log is not sound", why="\n".join(map(clean, findings)))
     if not as_json:
         by = "" if witnesses else "; nobody has witnessed where it ends, so its last entries could be missing"
-        print(f"sound: nothing was changed, removed or added{by}")
+        if gaps:
+            print(f"intact but INCOMPLETE: its entries are unchanged, but {_describe_gaps(gaps)}{by}")
+        else:
+            print(f"sound: nothing was changed, removed or added{by}")
     return 0
 
 
+def _describe_gaps(gaps: Sequence[GapRow]) -> str:
+    periods = []
+    for gap in gaps:
+        until = utc(gap.until, with_seconds=True)
+        periods.append(f"from {utc(gap.since, with_seconds=True)} to {until}" if gap.since else f"before {until}")
+    return f"a lost disk or database may have had entries {', and '.join(periods)}"
+
+
 def report(args: argparse.Namespace) -> int:
-    """Print what left this site, by content, label and receiver; 1 if a label forbade any of it."""
+    """Print what left this site, by content, label and receiver; 1 if a label forbade any, or entries are lost."""
     query = {"jurisdiction": args.jurisdiction or ""}
     for name in ("since", "until"):
         if (day := getattr(args, name)) is not None:
@@ -215,14 +229,17 @@ def report(args: argparse.Namespace) -> int:
         when = " in that time" if args.since or args.until else ""
         own = " of its own" if relayed else ""
         _print_sent(answer.sent)
-        print_table(columns, shown, nothing=f"{what}{own} has left this site{when}.")
+        has_left = "is on record as having left" if answer.gaps else "has left"
+        print_table(columns, shown, nothing=f"{what}{own} {has_left} this site{when}.")
         _print_relayed(relayed, "this site")
         _print_reviews(reviews)
         _print_commands(answer.commands)
         _print_access(answer.access)
         load_part(LedgerOutput)().print_ledgers(ledgers)
         print(f"\n{NOT_RECORDED}")
-    return 1 if any(row.is_within is False for row in rows) else 0
+    if answer.gaps:
+        note(f"{INCOMPLETE}: {_describe_gaps(answer.gaps)}; --since selects the time after that")
+    return 1 if answer.gaps or any(row.is_within is False for row in rows) else 0
 
 
 def _relayed_cells(row: RelayedRow) -> list[object]:

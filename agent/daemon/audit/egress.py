@@ -35,6 +35,7 @@ from agent.wire.answers.audit import (
     EgressRow,
     Flows,
     FlowsOwner,
+    GapRow,
     PackedReceipt,
     ReceiptRow,
     WitnessedLog,
@@ -133,6 +134,7 @@ class AdminEgressAudit:
             last=last,
             alarms=self._witnessing.reasons(),
             witnesses=[self._receipt_json(receipt) for receipt in receipts.values()],
+            gaps=await self._list_gaps(EVER),
         )
 
     async def report(self, period: Period, jurisdiction: str) -> AuditReport:
@@ -167,12 +169,20 @@ class AdminEgressAudit:
             sent=report.sent.rows(self._site.me),
             relayed=report.relayed.rows(claims.name, claims.jurisdiction),
             reviews=[*report.reviews],
+            gaps=await self._list_gaps(period),
         )
         if report.commands:
             found.commands = [*report.commands]
         if report.access.rows:
             found.access = [*report.access.rows.values()]
         return found
+
+    async def _list_gaps(self, period: Period) -> list[GapRow]:
+        return [
+            GapRow(since=gap.since_s or None, until=gap.until_s)
+            for gap in await self._audit.list_gaps()
+            if gap.since_s <= period.until_s and period.since_s <= gap.until_s
+        ]
 
     def _read_former_logs(self, since_ms: float) -> Iterator[list[Row]]:
         """Yield the entries that the present log does not continue. Blocks."""

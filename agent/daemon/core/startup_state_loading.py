@@ -22,6 +22,7 @@ from agent.drivers.system.clock import wall, wall_s
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, JobId, SiteId
+from agent.logic.audit.gaps import GAPS_KEY, Gap, read_gaps, store_gaps
 from agent.logic.catalog.history import TABLE as FORMER
 from agent.logic.catalog.own_versions import OWN_VERSION_KEY, OwnVersion
 from agent.logic.catalog.rollout import FAILED_COUNTS_KEY, OBSERVATION_KEY, RolloutState
@@ -95,7 +96,7 @@ async def raise_boot_epoch(store: Store, me: SiteId, *, has_joined_again: bool =
         writes.append(RecordLoss(0.0, wall_s()).row())
         writes.append(Delete("meta", (FINDING,)))
     if store.findings or (has_joined_again and not last):
-        writes.append(lost_at(wall_s()))
+        writes += [lost_at(wall_s()), store_gaps([Gap(0.0, wall_s())])]
     writes += await _note_usage_epoch(store, last + jump)
     await store.commit(writes)
     return last + jump
@@ -131,6 +132,7 @@ async def mark_restored(
     barred = f"{me.hex()} {wall():%Y-%m-%d} {RESTORED}"
     # The backup may be of a site that was still waiting itself.
     awaited = await read_meta(store, AWAITED_KEY)
+    gaps = read_gaps(await read_meta(store, GAPS_KEY))
     continued = [Put("meta", {"key": FORMER_KEY, "value": former})] if former and former != me else []
     await store.commit(
         [
@@ -139,6 +141,7 @@ async def mark_restored(
             Put("meta", {"key": LOSS_KEY, "value": epoch}),
             lost_at(wall_s()),
             RecordLoss(made_at, wall_s()).row(),
+            store_gaps([*gaps, Gap(made_at, wall_s())]),
             await_witnesses(made_at if awaited is None else float(awaited)),
             *continued,
             *await _note_usage_epoch(store, epoch),

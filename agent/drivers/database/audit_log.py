@@ -33,6 +33,7 @@ from agent.foundation.errors import AtollError, Busy
 from agent.foundation.ids import SiteId
 from agent.foundation.read_only_dataclass import read_only
 from agent.foundation.signer_interface import Signer
+from agent.logic.audit.gaps import GAPS_KEY, Gap, read_gaps
 from agent.logic.audit.hash_chain import AuditChain, Decision, Head, Verifier, decoded, head_of
 from agent.logic.audit.write_ahead_journal_format import JournalEntry
 
@@ -220,6 +221,10 @@ class AuditLog:
                 break
         return verifier
 
+    async def list_gaps(self) -> list[Gap]:
+        """Return the periods of which this log and the site's former ones may lack entries."""
+        return await self._store.read(_gaps)
+
     async def pages(self, after: int = -1) -> AsyncIterator[list[Mapping[str, Scalar]]]:
         """Yield the rows after entry ``after``, ``PAGE_ROWS`` at a time, so that commits can run in between."""
         await self._catch_up()
@@ -329,6 +334,11 @@ def _last_journaled(batch: _Batch) -> int:
 def _journaled(database: Database) -> int:
     row = database.execute("SELECT value FROM meta WHERE key = ?", [JOURNALED]).fetchone()
     return 0 if row is None else int(row[0])
+
+
+def _gaps(database: Database) -> list[Gap]:
+    row = database.execute("SELECT value FROM meta WHERE key = ?", [GAPS_KEY]).fetchone()
+    return read_gaps(None if row is None else row[0])
 
 
 def _last(database: Database) -> Mapping[str, Scalar] | None:

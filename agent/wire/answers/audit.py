@@ -15,6 +15,14 @@ class ReceiptRow(JsonObject):
     seen_at: float
 
 
+class GapRow(JsonObject):
+    """A period of which entries may be lost."""
+
+    since: float | None
+    """None: since the site began."""
+    until: float
+
+
 class AuditVerification(JsonObject):
     """``GET /1/audit/verify``."""
 
@@ -25,6 +33,7 @@ class AuditVerification(JsonObject):
     last: int
     alarms: list[str]
     witnesses: list[ReceiptRow]
+    gaps: Sequence[GapRow] = ()
 
 
 class Transfers(JsonObject):
@@ -127,6 +136,8 @@ class AuditReport(JsonObject):
     reviews: Sequence[ReviewRow] = ()
     commands: Sequence[CommandRow] = ()
     access: Sequence[AccessRow] = ()
+    gaps: Sequence[GapRow] = ()
+    """Those that overlap the report's period."""
 
 
 class FlowRow(JudgedTransfers):

@@ -127,10 +127,15 @@ def test_a_shop_gets_its_backup_from_the_hub_and_the_old_machine_is_shut_out(fle
     assert [backup["from"] for backup in report["backups"]] == ["hub"]
     assert any(damaged in line and "is damaged at hub" in line for line in report["check"])
     assert (is_accepted(shop, till), is_accepted(shop, leaked)) == (True, False)
-    assert shop.json("audit", "report")["commands"] == commands
+    assert shop.cli("audit", "report").returncode == 1
+    audited = shop.json("audit", "report")
+    (gap,) = audited["gaps"]
+    assert (audited["commands"], gap["since"]) == (commands, report["backups"][0]["made_at"])
+    later = datetime.fromtimestamp(gap["until"] + 1, UTC).isoformat()
+    assert shop.cli("audit", "report", "--since", later).returncode == 0
     (former_log,) = shop.identity_dir.glob("former-audit-logs/*")
     shop.cli("audit", "verify", str(former_log), "--cluster", before["cluster"])
-    shop.cli("audit", "verify")
+    assert "INCOMPLETE" in shop.cli("audit", "verify").stdout
     with running(old):
         old.start().wait_ready()
         wait_for(lambda: "is retired" in "; ".join(old.get("/1/status")["reasons"]), 60, "refused", [old])
@@ -279,6 +284,7 @@ def test_a_hub_without_a_backup_returns_after_the_shops_certificate_has_expired(
     fleet.start(hub)
 
     assert any("application tokens" in line for line in report["lost"])
+    assert [gap["since"] for gap in hub.json("audit", "report")["gaps"]] == [None]
     hub.cli("renew", "shop")
 
 

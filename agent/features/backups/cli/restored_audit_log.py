@@ -12,6 +12,7 @@ from agent.drivers.database.sqlite_files import open_copy
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, Corruption
 from agent.foundation.ids import SiteId
+from agent.logic.audit.gaps import GAPS_KEY
 from agent.logic.audit.hash_chain import head_of
 
 
@@ -50,7 +51,9 @@ def copy_later_entries(staged_database: Path, settings: SiteSettings, site: Site
                 database.execute("delete from main.audit where sequence < ?", (first,))
                 query = "insert into main.audit select * from former.audit where sequence > ?"
                 database.execute(query, (head.sequence,))
-                database.execute("replace into main.meta select * from former.meta where key = ?", (JOURNALED,))
+                database.execute("delete from main.meta where key = ?", (GAPS_KEY,))
+                query = "replace into main.meta select * from former.meta where key in (?, ?)"
+                database.execute(query, (JOURNALED, GAPS_KEY))
             return is_same_log
     except (sqlite3.Error, Corruption):
         return False

@@ -54,6 +54,14 @@ def test_a_report_exits_with_1_if_a_label_was_violated(atoll, monkeypatch, optio
     assert (done.code, done.err) == (code, "")
 
 
+@pytest.mark.parametrize("options", [(), ("--json",), ("--csv",), ("--relays-csv",)])
+def test_a_report_that_lacks_a_period_says_so_and_exits_with_1(atoll, monkeypatch, options):
+    answer = {"rows": [], "datasets": [], "gaps": [{"since": None, "until": 1e9}]}
+    monkeypatch.setattr(audit, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
+    done = atoll("audit", "report", *options)
+    assert (done.code, "before 2001-09-09 01:46:40 UTC" in done.err, "Nothing has left" in done.out) == (1, True, False)
+
+
 def test_a_period_selects_accounts_and_leaves_the_total(atoll, monkeypatch):
     accounts = [{"first_at": at, "last_at": at} for at in (1e9, 1.5e9, 2e9)]
     answers = [{"rows": []}, {"datasets": [{"spent": 3, "accounts": accounts}]}]

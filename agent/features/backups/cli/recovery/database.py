@@ -12,11 +12,12 @@ from agent.drivers.database.audit_log import JOURNALED
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_opening import FINDING
 from agent.drivers.database.store_schema import TABLES
-from agent.drivers.system.clock import wall
+from agent.drivers.system.clock import wall, wall_s
 from agent.features.backups.cli.recovery.sources import Source, choose_secret
 from agent.features.backups.daemon.dormant import MEMORY_KEY as BACKUPS_KEY
 from agent.foundation.database_write_requests import Put, Write
 from agent.foundation.errors import AtollError
+from agent.logic.audit.gaps import GAPS_KEY, Gap, intersect, read_gaps
 from agent.logic.federation.standby import RECOVERY_KEY
 from agent.logic.federation.state.sum_memory import SUM_KEY
 from agent.logic.identity.expired_certificate_instructions import may_keep_state
@@ -84,6 +85,21 @@ async def add_state(store: Store, sources: Sequence[Source], *, has_fleet: bool)
         # Further backups continue those of the oldest database, since this one has its rows again.
         decided.update(_subject(row["key"]) for row in rows if row["key"] != BACKUPS_KEY)
         await store.commit([Put("meta", row) for row in rows if not row["key"].startswith((SUM_KEY, RECOVERY_KEY))])
+
+
+async def find_audit_gaps(sources: Sequence[Source]) -> list[Gap]:
+    """Return the periods that the audit log of no source covers."""
+    now = wall_s()
+    gaps = [Gap(0.0, now)]
+    for source in sources:
+        async with opened(source.database) as store:
+            lacked = read_gaps(await read_meta(store, GAPS_KEY))
+            is_newly_damaged = source.is_damaged and (not lacked or await read_meta(store, FINDING) is not None)
+        if source.origin:
+            lacked.append(Gap(source.made_at, now))
+        if source.owner is not None and not is_newly_damaged:  # a log is kept only with its signer's certificate
+            gaps = intersect(gaps, lacked)
+    return gaps
 
 
 async def read_versions(source: Source) -> list[ModelVersion]:

@@ -27,13 +27,14 @@ from agent.drivers.system.former_keys import keep_former_key
 from agent.drivers.system.state_files import read_owner, replace_file, sync_path
 from agent.drivers.system.tensor_meaning_files import restore_memories
 from agent.features.backups.cli.backup_blobs import restore_blobs
-from agent.features.backups.cli.recovery.database import add_mesh, add_state, opened
+from agent.features.backups.cli.recovery.database import add_mesh, add_state, find_audit_gaps, opened
 from agent.features.backups.cli.recovery.report import Report, list_changed_settings, listed
 from agent.features.backups.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret
 from agent.features.backups.cli.recovery.workspace import Workspace
 from agent.features.backups.cli.restore import keep_restrictions, make_replaced_folder, move_site
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_entries import StateFile, StateFolder
+from agent.logic.audit.gaps import store_gaps
 
 CONNECTION_SECTIONS: Final = frozenset({"site", "listen", "network", "discovery", "membership", "page", "login"})
 ISSUER_FILES: Final = ("issuer.key", "issuer.new.key", "issuer.pem")
@@ -92,6 +93,7 @@ async def _stage_database(
     async with opened(path) as store:
         await add_state(store, sources, has_fleet=has_fleet)
         await mark_restored(store, keys.site, made_at, former=former)
+        await store.commit([store_gaps(await find_audit_gaps(sources))])
     await keep_restrictions(path, workspace.settings, keys)
 
 

@@ -31,6 +31,7 @@ from agent.features.learning.drivers.sample_store import Sample, SampleStore
 from agent.features.streams.drivers.totals_store import Batch, TotalsStore
 from agent.features.streams.logic.totals import Series, Totals
 from agent.foundation.database_write_requests import Put, Write
+from agent.logic.audit.gaps import GAPS_KEY
 from agent.logic.audit.hash_chain import AuditChain, Decision
 from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
 
@@ -281,6 +282,8 @@ def test_the_replaced_audit_log_is_kept_only_if_it_continues_the_backup(founded,
     said = bare("restore", tmp_path / "file", "--replace", "--config", founded, *secret).out
     with closing(sqlite3.connect(load(founded).store_path)) as database:
         (entries,) = database.execute("select count(*) from audit").fetchone()
+        gaps = database.execute("select value from meta where key = ?", (GAPS_KEY,)).fetchall()
+    assert bool(gaps) == (former != "longer")
     assert (entries, "lacks the entries" in said) == ((2, False) if former == "longer" else (1, True))
 
 

@@ -21,6 +21,7 @@ from agent.features.erasure.settings import ErasureSection
 from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person, write_journal
 from agent.features.learning.drivers.sample_store import WAITING, Sample, SampleStore
 from agent.foundation.database_write_requests import Put
+from agent.logic.audit.gaps import Gap, store_gaps
 from agent.logic.identity.certificates import issue_site
 from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.logic.training.ledger_rows import ACCOUNT_KEY, RECOVERED
@@ -89,6 +90,23 @@ def test_a_damaged_identity_file_does_not_cost_the_root_key(workspace, damaged):
     keys = keystore.load(folder)
     assert (keys.issuer, keys.admin is None) == (None, damaged == "admin.key")
     assert (folder / "operator/root.key").read_bytes() == root_key
+
+
+def test_the_audit_log_lacks_only_what_no_source_has(workspace, tmp_path):
+    def find(*sources):
+        return asyncio.run(database.find_audit_gaps(sources))
+
+    commit_and_read(workspace.settings.store_path, store_gaps([Gap(0.0, 50.0)]))
+    own = copy_own_state(workspace)
+    backup = Source(tmp_path / "backup", own.owner, 40.0, "shop")
+    commit_and_read(backup.database, store_gaps([Gap(10.0, 20.0)]))
+    assert find(own, backup) == [(10.0, 20.0), (40.0, 50.0)]
+
+    workspace.settings.store_path.write_bytes(b"damaged" * 4096)
+    damaged = copy_own_state(workspace)
+    for sources, starts in (((), [0.0]), ((backup,), [10.0, 40.0]), ((damaged, backup), [10.0, 40.0])):
+        gaps = find(*sources)
+        assert ([gap.since_s for gap in gaps], gaps[-1].until_s > 50.0) == (starts, True)
 
 
 def test_an_installation_that_was_cut_off_before_the_keys_keeps_the_new_database(workspace):
