@@ -20,6 +20,10 @@ STOP_S: Final = 5.0
 """A thread whose output is closed ends at once, unless it waits for input from a pipe."""
 
 
+class WrongKey(UsageError):
+    """A file does not open with the given key."""
+
+
 class BackupKey:
     """The secret keys in a file like those of ``age-keygen``."""
 
@@ -99,7 +103,7 @@ class KeyDecryptedReader:
                 pyrage.decrypt_io(file, sink, key.identities)
                 self._failure = None
             except pyrage.DecryptError as error:
-                self._failure = UsageError(
+                self._failure = WrongKey(
                     f"{file.name} does not open with this key",
                     why=str(error),
                     mend="give the key for one of the site's backups.recipients at that time;"

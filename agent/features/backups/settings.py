@@ -34,6 +34,19 @@ def locate_default_key(identity_dir: Path) -> Path:
     return identity_dir / "operator" / "backup.key"
 
 
+def locate_key_record(identity_dir: Path) -> Path:
+    """Return the file that names the default key which this site has made. It stays when the operator takes the key."""
+    return identity_dir / "default-backup-recipient"
+
+
+def has_made_key(identity_dir: Path, recipient: str) -> bool:
+    """If not, the settings file has outlived a disk, and the secret key may have been lost with that disk."""
+    try:
+        return locate_key_record(identity_dir).read_bytes() == recipient.encode()
+    except OSError:
+        return False
+
+
 @dataclass(frozen=True, slots=True)
 class BackupsSection:
     """Backups that the site makes by itself, and those that it holds. See docs/operate/backup.md."""

@@ -14,6 +14,7 @@ from daemon_cluster import Daemon, found, running, scratch, token_for, wait_for
 from laptop import invited
 
 from agent.drivers.system import keystore
+from agent.drivers.system.age_keys import BackupKey
 from agent.drivers.system.clock import wall_s
 from agent.features.learning.drivers.sample_store import Sample, SampleStore
 from agent.logic.identity.certificates import issue_site
@@ -286,6 +287,24 @@ def test_a_hub_without_a_backup_returns_after_the_shops_certificate_has_expired(
     assert any("application tokens" in line for line in report["lost"])
     assert [gap["since"] for gap in hub.json("audit", "report")["gaps"]] == [None]
     hub.cli("renew", "shop")
+
+
+def test_a_site_that_has_lost_its_default_key_gets_another_which_opens_its_next_recovery(fleet):
+    shop, key = fleet.shop, fleet.shop.identity_dir / "operator/backup.key"
+    lose_disk(shop)
+    shop.configure(f'[network]\ninbound = false\n[backups]\ndefault_recipient = "{BackupKey.generate().recipient}"\n')
+    recover(shop, fleet.token(), "--without-backup")
+    fleet.start(shop)
+    assert f"move {key}" in shop.json("backups", "now")["note"]
+    key = key.rename(fleet.safe / "shop.key")
+    lose_disk(shop)
+
+    token = fleet.token()
+    assert "does not open with this key" in shop.cli("recover", token, *fleet.backup_key, ok=False).stderr
+    report = recover(shop, token, "--backup-key", str(key))
+    fleet.start(shop)
+
+    assert (len(report["backups"]), shop.json("backups", "now")["state"]) == (1, "good")
 
 
 def test_a_single_site_comes_back_with_its_settings_from_a_backup_made_by_hand():

@@ -90,6 +90,10 @@ def test_a_new_site_backs_itself_up_without_its_samples(fleet):
     assert "state/atoll.db" in parts
     assert not [name for name in parts if "samples" in name or "backup.key" in name]
 
+    (lyon.identity_dir / "default-backup-recipient").unlink()  # as on a new disk
+    made = lyon.json("backups", "now")
+    assert (made["state"], "its key may be lost" in made["note"]) == ("at risk", True)
+
     lyon.configure(fleet.hidden)
     lyon.cli("reload")
     for folder in (lyon.state_dir / "samples/visits", *fleet.folder.glob("**/backups/held/lyon.*")):

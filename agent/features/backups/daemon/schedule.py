@@ -33,7 +33,7 @@ from agent.features.backups.daemon.search import search_backups
 from agent.features.backups.drivers.backup_folder import StoredBackup
 from agent.features.backups.logic.backup_plan import Holder, find_period, rank_holders, select_surplus
 from agent.features.backups.logic.backup_signing import Backup
-from agent.features.backups.settings import BackupsSection, locate_default_key
+from agent.features.backups.settings import BackupsSection, has_made_key, locate_default_key
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused, StoreFault
 from agent.foundation.ids import SiteId
@@ -50,6 +50,10 @@ REREAD_S: Final = 6 * 3600.0
 RETRY: Final = Backoff(first_s=10.0, max_s=3600.0)
 HOLDERS_REMEMBERED_MAX: Final = 32
 """More only come together if holders keep leaving for good."""
+FOREIGN_KEY: Final = (
+    "backups.default_recipient is from another disk, and its key may be lost; set backups.recipients to a key that you"
+    " have (`atoll backups key FILE` makes one)"
+)
 
 _log = logging.getLogger("atoll.backups")
 
@@ -123,13 +127,18 @@ class BackupSchedule:
         is_used = not settings.get_section(BackupsSection).recipients
         return str(path) if is_used and os.path.exists(path) else ""  # noqa: PTH110 - never raises
 
+    def _has_foreign_key(self) -> bool:
+        settings = self._core.settings
+        part = settings.get_section(BackupsSection)
+        return not part.recipients and not has_made_key(settings.identity_dir, part.default_recipient)
+
     def _find_period(self, at: float) -> int:
         every_s = self._core.settings.get_section(BackupsSection).every_hours * 3600
         return find_period(self._core.site.identity.claims.name, every_s, at)
 
     async def _run_round(self, *, is_ordered: bool) -> Round:
         circumstances = self._observe()
-        outcome = Round(unclaimed_key=self._find_unclaimed_key())
+        outcome = Round(unclaimed_key=self._find_unclaimed_key(), warnings=[FOREIGN_KEY] * self._has_foreign_key())
         try:
             with as_store_fault("the backup cannot be made"):
                 await self._reconcile(outcome, is_ordered=is_ordered)

@@ -10,7 +10,7 @@ from pathlib import Path
 from agent.cli.shared.output import size, utc
 from agent.cli.shared.passphrase import known_passphrase
 from agent.daemon.core.feature_interface import Core
-from agent.drivers.system.age_keys import BackupKey
+from agent.drivers.system.age_keys import BackupKey, WrongKey
 from agent.features.backups.cli.backup import BACKUP
 from agent.features.backups.cli.backup_file import read_backup_key
 from agent.features.backups.cli.recovery.report import Report, listed
@@ -65,22 +65,31 @@ class BackupSearch:
                 return [self._open(found, stored.path)]
         return []
 
-    async def open_best(self, core: Core) -> list[Source]:
+    async def open_best(self, core: Core, *, has_database: bool) -> list[Source]:
         """Open the newest intact backup of each of the site's databases, the newest first.
 
         A site that begins a new database after damage goes on making backups, and those lack what it has lost. So
         do those of a site whose samples were damaged or lost, so older backups follow that have only these samples.
+
+        A recovery without a backup may have changed the key. So the backups of a database are left out if they need
+        another key, and something as new is at hand: a later backup, or with ``has_database`` this machine's own.
         """
         if self._args.without_backup:
             return []
         if self._given is not None:
             return [self._given]
+        return await self._open_histories(core, has_database=has_database)
+
+    async def _open_histories(self, core: Core, *, has_database: bool) -> list[Source]:
         sources: dict[float, Source] = {}
         sample_sources = []
         samples: set[SampleSet] = set()
         failures = []
+        locked: set[float] = set()
         for found in await self._find(core):
             description = found.backup.description
+            if description.began_at in locked:
+                continue
             lacked = {sample_set.dataset for sample_set in description.samples if sample_set not in samples}
             try:
                 if description.began_at not in sources:
@@ -91,6 +100,11 @@ class BackupSearch:
                 samples.update(description.samples)
             except (Corruption, Unreachable) as error:
                 failures.append(f"the backup {_describe(found)} cannot be used: {error.why or error.what}")
+            except WrongKey:
+                if description.began_at in sources or not (sources or has_database):
+                    raise
+                locked.add(description.began_at)
+                failures.append(f"the backup {_describe(found)} needs another key, and was not used")
         if failures and not sources:
             raise Unreachable("no backup can be used", why=failures[0], mend=f"try again; {_OR_WITHOUT}")
         self._report.check += failures

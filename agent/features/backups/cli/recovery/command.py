@@ -40,7 +40,13 @@ from agent.drivers.system.file_descriptors import lock_folder
 from agent.drivers.system.state_files import replace_file
 from agent.features.backups.cli.recovery.backup_search import BackupSearch
 from agent.features.backups.cli.recovery.database import add_mesh, opened
-from agent.features.backups.cli.recovery.installation import install_site, restore_settings, restore_stores, stage_site
+from agent.features.backups.cli.recovery.installation import (
+    install_site,
+    replace_lost_backup_key,
+    restore_settings,
+    restore_stores,
+    stage_site,
+)
 from agent.features.backups.cli.recovery.losses import (
     describe_budgets,
     describe_database,
@@ -225,8 +231,9 @@ class Recovery:
         report.site = identity.site.hex()
         report.replaces = [site.hex() for site in identity.claims.replaces]
         report.unanswered = attendance.silent
-        if self._search.is_asked_for or not any(source.is_current for source in self._sources):
-            self._sources += await self._search.open_best(core)
+        has_database = any(source.is_current for source in self._sources)
+        if self._search.is_asked_for or not has_database:
+            self._sources += await self._search.open_best(core, has_database=has_database)
         _require_same_site(identity, self._sources, is_chosen_file=self._search.is_single_file)
         if not self._sources and not report.replaces and not (self._args.without_backup or self._args.region):
             raise UsageError(
@@ -279,6 +286,7 @@ class Recovery:
         restore_stores(workspace, all_backups, report)
         restore_settings(config, workspace.settings.state_dir, backups, report, is_new_disk=_is_new_disk(sources))
         report.check += add_settings(config, workspace.found_settings)
+        replace_lost_backup_key(config, workspace, report)
         settings = read_recovered_settings(config, workspace)
         describe_budgets(settings, report)
         if sources == backups:

@@ -13,7 +13,7 @@ from agent.cli.shared.output import utc
 from agent.cli.shared.text_files import read_text
 from agent.cli.site.new_site_files import write_new_settings
 from agent.config.initial_config_file import render, with_values
-from agent.config.read import FILE_BYTES_MAX, parse
+from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
 from agent.daemon.core.startup_state_loading import mark_restored
 from agent.daemon.core.witness_record_state import SECRET_FILE
@@ -27,11 +27,13 @@ from agent.drivers.system.former_keys import keep_former_key
 from agent.drivers.system.state_files import read_owner, replace_file, sync_path
 from agent.drivers.system.tensor_meaning_files import restore_memories
 from agent.features.backups.cli.backup_blobs import restore_blobs
+from agent.features.backups.cli.new_site import make_default_key
 from agent.features.backups.cli.recovery.database import add_mesh, add_state, find_audit_gaps, opened
 from agent.features.backups.cli.recovery.report import Report, list_changed_settings, listed
 from agent.features.backups.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret
 from agent.features.backups.cli.recovery.workspace import Workspace
 from agent.features.backups.cli.restore import keep_restrictions, make_replaced_folder, move_site
+from agent.features.backups.settings import BackupsSection, has_made_key, locate_default_key
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.logic.audit.gaps import store_gaps
@@ -156,13 +158,34 @@ def restore_settings(
         report.restored.append(f"the settings in {config}")
         report.lost.append(later_changes)
     elif is_new_disk and (completed := _complete_settings(read_text(config, FILE_BYTES_MAX), text, state_dir)):
-        replace_file(config.resolve(), completed.encode(), mode=config.stat().st_mode & 0o777, owner=read_owner(config))
+        _rewrite(config, completed)
         report.restored.append(f"the settings in {config}, beside those that you have written there")
         report.lost.append(later_changes)
     elif changed := list_changed_settings(text, read_text(config, FILE_BYTES_MAX)):
         beside = config.with_name(f"{config.name}.restored")
         replace_file(beside, text.encode())
         report.check.append(f"{config} is unchanged, and differs from the backup's {beside} in {listed(changed)}")
+
+
+def replace_lost_backup_key(config: Path, workspace: Workspace, report: Report) -> None:
+    """Give the site a new default key if its settings name one that may have been lost with the disk."""
+    identity_dir = workspace.staged / StateFolder.IDENTITY
+    former = load(config).get_section(BackupsSection).default_recipient
+    if not former or has_made_key(identity_dir, former):
+        return
+    recipient = make_default_key(identity_dir)
+    if (changed := _override(read_text(config, FILE_BYTES_MAX), {"backups.default_recipient": recipient})) is None:
+        report.check.append(f'set backups.default_recipient = "{recipient}" in {config}')
+    else:
+        _rewrite(config, changed)
+    report.check.append(
+        f"backups have a new default key; move {locate_default_key(workspace.settings.identity_dir)} off this"
+        " machine. Earlier backups open only with the former key"
+    )
+
+
+def _rewrite(config: Path, text: str) -> None:
+    replace_file(config.resolve(), text.encode(), mode=config.stat().st_mode & 0o777, owner=read_owner(config))
 
 
 def _complete_settings(present: str, former: str, state_dir: Path) -> str | None:

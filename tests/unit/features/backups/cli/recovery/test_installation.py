@@ -12,11 +12,20 @@ from agent.config.settings import SiteSettings
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system import keystore
+from agent.features.backups.cli.backup_file import read_backup_key
+from agent.features.backups.cli.new_site import make_default_key
 from agent.features.backups.cli.recovery import database
-from agent.features.backups.cli.recovery.installation import install_site, restore_settings, restore_stores, stage_site
+from agent.features.backups.cli.recovery.installation import (
+    install_site,
+    replace_lost_backup_key,
+    restore_settings,
+    restore_stores,
+    stage_site,
+)
 from agent.features.backups.cli.recovery.report import Report
 from agent.features.backups.cli.recovery.sources import Source, copy_own_state
 from agent.features.backups.cli.recovery.workspace import Workspace
+from agent.features.backups.settings import BackupsSection, locate_default_key
 from agent.features.erasure.settings import ErasureSection
 from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person, write_journal
 from agent.features.learning.drivers.sample_store import WAITING, Sample, SampleStore
@@ -107,6 +116,23 @@ def test_the_audit_log_lacks_only_what_no_source_has(workspace, tmp_path):
     for sources, starts in (((), [0.0]), ((backup,), [10.0, 40.0]), ((damaged, backup), [10.0, 40.0])):
         gaps = find(*sources)
         assert ([gap.since_s for gap in gaps], gaps[-1].until_s > 50.0) == (starts, True)
+
+
+@pytest.mark.parametrize("is_disk_lost", [False, True])
+def test_a_default_key_that_may_be_lost_with_the_disk_is_replaced(workspace, tmp_path, is_disk_lost):
+    config, report = tmp_path / "atoll.toml", Report()
+    key = locate_default_key(workspace.settings.identity_dir)
+    former = make_default_key(workspace.settings.identity_dir)
+    config.write_text(f'[backups]\ndefault_recipient = "{former}"\n')
+    key.unlink()
+
+    stage_site(workspace, [] if is_disk_lost else [copy_own_state(workspace)], is_issuer=False, has_fleet=True)
+    replace_lost_backup_key(config, workspace, report)
+    install_site(workspace, report)
+
+    recipient = load(config).get_section(BackupsSection).default_recipient
+    assert recipient == (read_backup_key(key).recipient if is_disk_lost else former)
+    assert any(f"move {key}" in line for line in report.check) == is_disk_lost
 
 
 def test_an_installation_that_was_cut_off_before_the_keys_keeps_the_new_database(workspace):
