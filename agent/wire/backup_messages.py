@@ -48,6 +48,8 @@ class BackupDescription(Struct):
     """Whether it has blobs, or files of the audit log's archive."""
     lacking: Annotated[str, AtMost(LACKING_CHARS_MAX)] = ""
     """Names the files that only its site has, and why it lacks them."""
+    is_interim: bool = False
+    """It was made between two regular ones, for new files. It takes no older backup's place for good."""
 
 
 class SignedBackup(Struct):

@@ -154,6 +154,12 @@ def test_an_only_copy_is_backed_up_within_its_residency_or_named_as_lacking(flee
     hub.cli("dataset", "push", str(file), "--sample", "line", "--sites", "hub", "--residency", "DE")
     shards = {f"state/blobs/{row['digest']}" for row in hub.get("/1/blobs")["blobs"]}
 
+    before = {*listed(hub)}
+    wait_for(lambda: "older than what only this site has: dataset notes" in standing(hub)["note"], 30, "at risk", [hub])
+    wait_for(lambda: standing(hub)["state"] == "good", 90, "it is backed up without a command", [hub])
+    (extra,) = {*listed(hub)} - before
+    assert shards <= {*fleet.read_parts(Path(hub.admin.post("/1/backups/fetch", {"id": extra})["file"]))}
+
     def make():
         made = hub.json("backups", "now")
         parts = fleet.read_parts(Path(hub.admin.post("/1/backups/fetch", {"id": made["id"]})["file"]))

@@ -8,6 +8,7 @@ from typing import Final
 
 from agent.config.read import DEFAULT_PATH
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.store_queries import read_meta
 from agent.daemon.state.stores import get_dataset_store, list_backed_up_stores, require_readable
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
@@ -19,8 +20,9 @@ from agent.features.backups.drivers.backup_folder import BackupFolder, StoredBac
 from agent.features.backups.logic.backup_order import BackupOrder, BackupWritten
 from agent.features.backups.logic.backup_plan import Holder
 from agent.features.backups.logic.backup_signing import Backup, sign_backup
-from agent.features.backups.logic.file_selection import FileSelection, select_files
+from agent.features.backups.logic.file_selection import MARK_BYTES, FileSelection, list_new_files, select_files
 from agent.features.backups.settings import BackupsSection
+from agent.foundation.database_write_requests import Put
 from agent.foundation.disk_space import FREE_BYTES_MIN, RESERVE_BYTES
 from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.state_entries import StateFolder
@@ -36,6 +38,8 @@ HOLDERS_TRIED_MAX: Final = 8
 FILES_MIB: Final = 512
 """Every backup is a full one, and a holder has 5 GiB for the seven of one site."""
 METERED_FILES_MIB: Final = 16
+MARKS_KEY: Final = "backup_files"
+"""A row of ``meta``: the digest of the last backup, followed by its ``FileSelection.marks``."""
 
 
 class BackupMaker:
@@ -52,6 +56,13 @@ class BackupMaker:
         own = (stored for stored in self._folder.list_all() if stored.backup.identity.site == self._core.site.me)
         return next((stored for stored in own if stored.is_intact(rereads=rereads)), None)
 
+    async def find_new_files(self, backup: Backup) -> list[str]:
+        """Name what only this site has, and has got or relabelled since its newest backup."""
+        stored: bytes = await read_meta(self._core.store, MARKS_KEY) or b""
+        starts = range(len(backup.digest), len(stored), MARK_BYTES) if stored.startswith(backup.digest) else ()
+        marks = {stored[start : start + MARK_BYTES] for start in starts}
+        return list_new_files(await list_file_groups(self._core), marks)
+
     async def make(
         self,
         began_at: float,
@@ -59,6 +70,7 @@ class BackupMaker:
         holders: Sequence[Holder],
         *,
         has_residency: bool,
+        is_interim: bool,
         with_files: bool = True,
         with_samples: bool = True,
     ) -> StoredBackup:
@@ -123,7 +135,9 @@ class BackupMaker:
             damaged=tuple(damaged),
             has_files=written.has_files,
             lacking=files.describe_lacking()[:LACKING_CHARS_MAX],
+            is_interim=is_interim,
         )
+        await core.store.commit([Put("meta", {"key": MARKS_KEY, "value": description.digest + b"".join(files.marks)})])
         signed = sign_backup(description, core.signer.sign, CertificateChain(keys.chain))
         return await asyncio.to_thread(self._replace_former, Backup(description, keys.identity, signed), draft)
 

@@ -8,6 +8,7 @@ from agent.daemon.core.findings import Audience, Finding, Severity
 from agent.features.backups.daemon.destinations import Destination
 from agent.features.backups.daemon.dormant import NO_BACKUPS
 from agent.features.backups.logic.backup_signing import Backup
+from agent.features.backups.logic.file_selection import name_some
 
 State = Literal["off", "waiting", "good", "at risk", "overdue", "none"]
 
@@ -40,6 +41,8 @@ class Round:
     failures: list[str] = field(default_factory=list)
     """The round is repeated soon because of these."""
     warnings: list[str] = field(default_factory=list)
+    new_files: list[str] = field(default_factory=list)
+    """The titles of only copies that have come since the newest backup."""
     unclaimed_key: str = ""
     """The path of the site's default key, while no operator has taken it."""
     remark: str = ""
@@ -90,6 +93,8 @@ def judge(last: Round | None, began_at: float, every_s: float, now: float, runni
 
 def _judge_round(last: Round, began_at: float, every_s: float, now: float, running_s: float) -> BackupStatus:
     notes = [*last.failures, *last.warnings]
+    if last.new_files:
+        notes.append(f"it is older than what only this site has: {name_some(last.new_files)}")
     if last.unclaimed_key:
         notes.append(f"its key would be lost with this disk, so move {last.unclaimed_key} to a safe place")
     age_s_max = 2 * every_s + GRACE_S

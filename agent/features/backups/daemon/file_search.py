@@ -22,12 +22,22 @@ class _Files(NamedTuple):
     residency: tuple[str, ...]
     digests: Collection[Digest]
     is_only_copy: bool = True
+    is_changing: bool = False
 
 
 async def list_file_groups(core: Core) -> list[FileGroup]:
     """A site that does not answer counts as having nothing."""
     models, datasets, jobs = await asyncio.gather(_list_models(core), _list_datasets(core), _list_jobs(core))
     return await asyncio.to_thread(_measure, core.blobs, [*models, *datasets, *jobs])
+
+
+def observe_files(core: Core) -> object:
+    """Return a value that changes when this site may have got an only copy. It asks no other site."""
+    site = core.site
+    versions = site.versions.all_versions().items()
+    held = {key: (version.manifest, version.residency) for key, version in versions if version.manifest in site.held}
+    ended = {job for job, machine in site.site_jobs.machines.items() if machine.is_over}
+    return held, ended, site.site_blobs.dataset_claims
 
 
 async def _name_only_copies(core: Core, kind: HoldingKind) -> set[str]:
@@ -67,9 +77,11 @@ async def _list_jobs(core: Core) -> list[_Files]:
     found = []
     for machine, result, needed in zip(machines, results, inputs, strict=True):
         job, is_only_copy = machine.job, not result <= elsewhere
+        is_changing = not machine.is_over
         if is_only_copy or not own_ids.isdisjoint(machine.holders):
-            found.append(_Files(f"job {job.id}", job.residency, result, is_only_copy))
-        found.append(_Files(f"the base and packages of job {job.id}", job.residency, needed - elsewhere))
+            found.append(_Files(f"job {job.id}", job.residency, result, is_only_copy, is_changing))
+        title = f"the base and packages of job {job.id}"
+        found.append(_Files(title, job.residency, needed - elsewhere, is_changing=is_changing))
     return found
 
 
@@ -103,6 +115,7 @@ def _measure(blobs: BlobStore, files: Sequence[_Files]) -> list[FileGroup]:
                 yield digest, blobs.size(digest)
 
     groups = (
-        FileGroup(found.title, found.residency, dict(measure(found.digests)), found.is_only_copy) for found in files
+        FileGroup(found.title, found.residency, dict(measure(found.digests)), found.is_only_copy, found.is_changing)
+        for found in files
     )
     return [group for group in groups if group.sizes]

@@ -27,6 +27,7 @@ from agent.features.backups.daemon.backup_creation import HOLDERS_TRIED_MAX, Bac
 from agent.features.backups.daemon.backup_metadata import BackupMetadata, save_memory
 from agent.features.backups.daemon.backup_status import BackupStatus, Round, judge
 from agent.features.backups.daemon.destinations import Destination, OperatorFolder, OtherSite
+from agent.features.backups.daemon.file_search import observe_files
 from agent.features.backups.daemon.held_backups import DISK_FULL, NO_ROOM
 from agent.features.backups.daemon.residency import list_labels
 from agent.features.backups.daemon.search import search_backups
@@ -47,6 +48,10 @@ FOLDER_CHECK_S: Final = 60.0
 SITES_CHECK_S: Final = 6 * 3600.0
 """A check costs some 30 kB for each holder. A holder that goes or comes back causes one at once."""
 REREAD_S: Final = 6 * 3600.0
+NEW_FILES_WAIT_S: Final = 20.0
+"""A new file often gets a copy at another site by then, and further pushes share one backup."""
+INTERIM_PAUSE_S: Final = 300.0
+"""Between two backups for new files, since each is a full one."""
 RETRY: Final = Backoff(first_s=10.0, max_s=3600.0)
 HOLDERS_REMEMBERED_MAX: Final = 32
 """More only come together if holders keep leaving for good."""
@@ -76,6 +81,10 @@ class BackupSchedule:
         self._retry_s = RETRY.first_s
         self._reread_at = -math.inf
         self._has_searched = False
+        self._files_seen: object = None
+        self._interim_at: float | None = None
+        """When a backup of the new files is due."""
+        self._interim_allowed_at = 0.0
 
     def standing(self) -> BackupStatus:
         """Judge the last round. It reads only memory."""
@@ -93,7 +102,11 @@ class BackupSchedule:
                 if not self._core.settings.get_section(BackupsSection).list_recipients():
                     self._last = self._circumstances = None
                     self._started_at = monotonic_s()
-                elif monotonic_s() >= self._next_at or self._circumstances != self._observe():
+                elif (
+                    monotonic_s() >= self._next_at
+                    or self._circumstances != self._observe()
+                    or await self._has_new_files()
+                ):
                     await self._run_round(is_ordered=False)
 
     async def back_up_now(self) -> Backup:
@@ -121,6 +134,16 @@ class BackupSchedule:
         period = self._find_period(wall_s())
         return self._core.reloading.wanted, site.identity.claims, period, is_closed, starts, self._find_unclaimed_key()
 
+    async def _has_new_files(self) -> bool:
+        """Look without a round, so that a file with other copies causes no calls to the holders."""
+        seen, self._files_seen = self._files_seen, observe_files(self._core)
+        if seen == self._files_seen or self._last is None or self._last.newest is None:
+            return False
+        try:
+            return await self._maker.find_new_files(self._last.newest) != self._last.new_files
+        except (AtollError, OSError):
+            return True  # the round reports it
+
     def _find_unclaimed_key(self) -> str:
         settings = self._core.settings
         path = locate_default_key(settings.identity_dir)
@@ -137,7 +160,7 @@ class BackupSchedule:
         return find_period(self._core.site.identity.claims.name, every_s, at)
 
     async def _run_round(self, *, is_ordered: bool) -> Round:
-        circumstances = self._observe()
+        circumstances, self._files_seen = self._observe(), observe_files(self._core)
         outcome = Round(unclaimed_key=self._find_unclaimed_key(), warnings=[FOREIGN_KEY] * self._has_foreign_key())
         try:
             with as_store_fault("the backup cannot be made"):
@@ -151,6 +174,8 @@ class BackupSchedule:
         wait_s = FOLDER_CHECK_S if self._core.settings.get_section(BackupsSection).folder else SITES_CHECK_S
         if outcome.failures:
             wait_s = self._retry_s
+        elif self._interim_at is not None:
+            wait_s = NEW_FILES_WAIT_S
         self._retry_s = RETRY.next_s(self._retry_s) if outcome.failures else RETRY.first_s
         self._next_at = monotonic_s() + wait_s
         return outcome
@@ -168,8 +193,7 @@ class BackupSchedule:
         if not settings.folder or rereads or is_ordered:
             await asyncio.gather(*(self._ask_holder(outcome, site, reread) for site in self._memory.holders))
 
-        if not self._has_samples():
-            self._remark_on_samples_left_out(outcome)
+        self._remark_on_samples_left_out(outcome)
         labels = self._labels = await list_labels(core)
         holders: list[Holder] = []
         folders: list[Destination] = []
@@ -186,20 +210,39 @@ class BackupSchedule:
             await self._find_former_holders(outcome)
         terms = self._compute_terms(labels, await asyncio.to_thread(self._digest_settings_file))
         if is_closed:
-            self._note_waiting(outcome, newest, terms)
+            await self._note_waiting(outcome, newest, terms)
             return
+        is_due = newest is None or is_ordered or self._is_due(newest.backup, terms, holders)
+        if newest is not None and not is_due:
+            outcome.new_files = await self._maker.find_new_files(newest.backup)
+        is_interim = self._plan_interim(outcome)
         make = partial(self._maker.make, self._memory.began_at, terms, holders, has_residency=bool(labels))
-        if newest is None or is_ordered or self._is_due(newest.backup, terms, holders):
-            newest = await make()
+        if newest is None or is_due or is_interim:
+            newest = await make(is_interim=is_interim)
+            outcome.new_files = []
         await self._deliver(outcome, newest, folders or self._address(outcome, newest, holders), is_ordered=is_ordered)
         # The database must not go without a backup because the files or the samples are too large.
         for with_samples in (True, False) if settings.samples is None else (True,):
             description = newest.backup.description
             if (description.has_files if with_samples else description.samples) and _lacks_room(outcome, newest.backup):
                 outcome.failures.clear()
-                newest = await make(with_files=False, with_samples=with_samples)
+                newest = await make(is_interim=description.is_interim, with_files=False, with_samples=with_samples)
                 await self._deliver(outcome, newest, self._address(outcome, newest, holders), is_ordered=is_ordered)
         outcome.warnings += _describe_omissions(newest.backup)
+
+    def _plan_interim(self, outcome: Round) -> bool:
+        """Return whether to back up now for the new files. A metered site would pay for that, so it stays at risk."""
+        now, core = monotonic_s(), self._core
+        if not outcome.new_files or (
+            core.site.swim.is_metered and not core.settings.get_section(BackupsSection).folder
+        ):
+            self._interim_at = None
+        elif self._interim_at is None:
+            self._interim_at = max(now + NEW_FILES_WAIT_S, self._interim_allowed_at)
+        elif now >= self._interim_at:
+            self._interim_at, self._interim_allowed_at = None, now + INTERIM_PAUSE_S
+            return True
+        return False
 
     def _address(self, outcome: Round, newest: StoredBackup, holders: Sequence[Holder]) -> list[Destination]:
         """Return the sites to which the backup may be offered, and note how many are to take it."""
@@ -214,13 +257,18 @@ class BackupSchedule:
     def _remark_on_samples_left_out(self, outcome: Round) -> None:
         datasets = self._core.settings.datasets
         collecting = ", ".join(name for name, dataset in datasets.items() if dataset.collect)
-        if collecting:
+        if collecting and not self._has_samples():
             outcome.remark = f"without the samples and labels of {collecting}; backups.samples = true adds them"
 
-    def _note_waiting(self, outcome: Round, newest: StoredBackup | None, terms: bytes) -> None:
+    async def _note_waiting(self, outcome: Round, newest: StoredBackup | None, terms: bytes) -> None:
         """Say why nothing is transferred now, and warn if the newest backup is outdated meanwhile."""
         outcome.waiting = f"this site {self._core.site.transfers.why_waiting()}"
-        if newest is not None and newest.backup.description.terms != terms:
+        self._interim_at = None
+        if newest is None:
+            return
+        outcome.newest, outcome.new_files = newest.backup, await self._maker.find_new_files(newest.backup)
+        outcome.warnings += _describe_omissions(newest.backup)
+        if newest.backup.description.terms != terms:
             outcome.warnings.append(f"its place or its settings have changed since, and {outcome.waiting}")
 
     def _digest_settings_file(self) -> str:

@@ -64,12 +64,14 @@ def select_surplus(
 
     A backup only takes the place of those that it continues. So those of another history stay for ``LOSS_KEPT_S``, and
     so does the last one with samples that the site has lost. With ``wanted``, only these data sets count.
+    Interim backups do not count towards ``keep``. The last one stays only while it may have files that are lacking now.
     """
     now = newest.made_at
     # A backup from the future was made with a wrong clock, and must not stay the newest for ever.
     others = sorted({*backups} - {newest}, key=lambda backup: (backup.made_at > now, -backup.made_at, backup.digest))
     kept_count = 1
     kept_samples = set(newest.samples)
+    keeps_interim = bool(newest.lacking)
     surplus = []
     for backup in others:
         if backup.began_at != newest.began_at:
@@ -78,8 +80,10 @@ def select_surplus(
             continue
         lost = (sample_set.dataset for sample_set in backup.samples if sample_set not in kept_samples)
         has_lost_samples = any(wanted is None or dataset in wanted for dataset in lost)
-        if kept_count < keep or (has_lost_samples and now - backup.made_at <= LOSS_KEPT_S):
+        is_wanted = kept_count < keep and (not backup.is_interim or (keeps_interim and not backup.lacking))
+        if is_wanted or (has_lost_samples and now - backup.made_at <= LOSS_KEPT_S):
             kept_count += 1
+            keeps_interim &= bool(backup.lacking)
             kept_samples.update(backup.samples)
         else:
             surplus.append(backup)

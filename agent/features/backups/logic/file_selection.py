@@ -1,7 +1,8 @@
 """Decides which files of models, jobs and shared datasets a scheduled backup has."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from hashlib import sha256
 from typing import Final
 
 from agent.foundation.disk_space import format_bytes
@@ -9,6 +10,7 @@ from agent.foundation.ids import Digest
 from agent.wire.residency_matching import Group, is_within
 
 LACKING_NAMED_MAX: Final = 4
+MARK_BYTES: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +21,12 @@ class FileGroup:
     residency: tuple[str, ...]
     sizes: Mapping[Digest, int]
     is_only_copy: bool = True
+    is_changing: bool = False
+    """Of a job that has not ended. A backup cannot keep up with its rounds."""
+
+    def compute_mark(self) -> bytes:
+        """Return a digest of the blobs and their residency."""
+        return sha256(b"".join(sorted(self.sizes)) + " ".join(self.residency).encode()).digest()[:MARK_BYTES]
 
 
 @dataclass(slots=True)
@@ -31,11 +39,24 @@ class FileSelection:
     has_residency: bool = False
     lacking: list[str] = field(default_factory=list)
     """Each names files that exist only at this site, and why they are left out."""
+    marks: set[bytes] = field(default_factory=set)
+    """Of the groups that it has, or names as lacking."""
 
     def describe_lacking(self) -> str:
         """Name the first few, and count the others."""
-        more = len(self.lacking) - LACKING_NAMED_MAX
-        return ", ".join(self.lacking[:LACKING_NAMED_MAX]) + f" and {more} more" * (more > 0)
+        return name_some(self.lacking)
+
+
+def name_some(titles: Sequence[str]) -> str:
+    """Name the first few, and count the others."""
+    more = len(titles) - LACKING_NAMED_MAX
+    return ", ".join(titles[:LACKING_NAMED_MAX]) + f" and {more} more" * (more > 0)
+
+
+def list_new_files(files: Iterable[FileGroup], known_marks: Container[bytes]) -> list[str]:
+    """Return the titles of the only copies that a backup neither has nor names as lacking."""
+    settled = (group for group in files if group.is_only_copy and not group.is_changing)
+    return sorted(group.title for group in settled if group.compute_mark() not in known_marks)
 
 
 def select_files(
@@ -68,7 +89,9 @@ def select_files(
             chosen.places = allowed
             chosen.sizes.update(group.sizes)
             chosen.has_residency |= bool(group.residency)
+            chosen.marks.add(group.compute_mark())
             continue
         if group.is_only_copy:
             chosen.lacking.append(f"{group.title} ({why})")
+            chosen.marks.add(group.compute_mark())
     return chosen

@@ -1,5 +1,7 @@
 """When backups are made, where they go, and which ones stay."""
 
+from dataclasses import replace
+
 from agent.features.backups.logic.backup_plan import Holder, find_period, make_room, rank_holders, select_surplus
 from agent.wire.backup_messages import BackupDescription, SampleSet
 
@@ -31,6 +33,14 @@ def test_the_last_backup_with_lost_samples_stays_unless_these_are_no_longer_want
     assert days(select_surplus(backups, made(3), keep=1, wanted=())) == [1, 2]
     assert [days(select_surplus(backups, made(3), 1, {name})) for name in ("visits", "other")] == [[1], [1, 2]]
     assert days(select_surplus(backups, made(93), keep=1)) == [1, 2]
+
+
+def test_backups_for_new_files_do_not_displace_the_history():
+    pushes = [replace(made(day), is_interim=True) for day in (3, 4, 5)]
+    backups = [made(1), made(2), *pushes]
+    assert days(select_surplus(backups, pushes[-1], keep=3)) == [3, 4]
+    assert days(select_surplus(backups, made(6), keep=7)) == [3, 4, 5]
+    assert days(select_surplus(backups, replace(made(6), lacking="model large:1"), keep=7)) == [3, 4]
 
 
 def test_a_backup_from_the_future_goes_first():

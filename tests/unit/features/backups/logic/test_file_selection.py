@@ -1,6 +1,8 @@
 """Which files a scheduled backup has, and where it may then go."""
 
-from agent.features.backups.logic.file_selection import FileGroup, select_files
+from dataclasses import replace
+
+from agent.features.backups.logic.file_selection import FileGroup, list_new_files, select_files
 
 
 def group(title, size, residency=(), *, is_only_copy=True):
@@ -40,3 +42,11 @@ def test_a_file_that_no_holder_may_get_is_named():
 def test_a_last_copy_outside_its_residency_reaches_no_holder_in_this_country():
     chosen = select_files([group("french", 1, ("FR",))], 100, "the limit", {"DE", "FR"}, (), "DE")
     assert (chosen.sizes, chosen.lacking) == ({}, ["french (this site is outside FR)"])
+
+
+def test_an_only_copy_is_new_until_a_backup_has_considered_it_with_its_present_residency():
+    known = [group("small", 1), group("huge", 5000)]
+    marks = select_files(known, 100, "the limit", (), (), "DE").marks
+    later = [group("pushed", 1), group("copied", 1, is_only_copy=False), replace(group("job", 1), is_changing=True)]
+    assert list_new_files([*known, *later], marks) == ["pushed"]
+    assert list_new_files([group("small", 1, ("DE",))], marks) == ["small"]
