@@ -103,6 +103,7 @@ MACHINES = {
     "features/learning/daemon/sample_backups.py": {"sample_parts"},
     "features/backups/cli/backup_file.py": {"_read_parts"},
     "features/backups/cli/restore.py": {"restore"},
+    "features/backups/settings.py": {"has_made_key"},
     "cli/upgrades/upgrade.py": {"_pack"},
     "installer/installer.py": {"_open_plain_file", "_read_boot_id"},
     "cli/jobs/start_matching.py": {"_require_comparable"},

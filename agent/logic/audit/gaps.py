@@ -28,7 +28,7 @@ def read_gaps(stored: str | None) -> list[Gap]:
     return [Gap(*gap) for gap in json.loads(stored or "[]")]
 
 
-def intersect(ones: Sequence[Gap], others: Sequence[Gap]) -> list[Gap]:
+def intersect(gaps: Sequence[Gap], others: Sequence[Gap]) -> list[Gap]:
     """Return what two logs lack together."""
-    common = (Gap(max(one.since_s, other.since_s), min(one.until_s, other.until_s)) for one in ones for other in others)
+    common = (Gap(max(gap.since_s, other.since_s), min(gap.until_s, other.until_s)) for gap in gaps for other in others)
     return sorted({gap for gap in common if gap.since_s < gap.until_s})
