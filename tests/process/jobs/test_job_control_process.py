@@ -277,7 +277,8 @@ def test_a_recipe_starts_from_its_earlier_result() -> None:
 
 
 def test_a_job_is_not_extended_while_an_older_site_could_end_it_early(sites: list[Daemon]) -> None:
-    job = sites[0].json("job", "submit", job_file(sites[0], dataset="nowhere", rounds=2))["id"]
+    plain = {"privacy.secure_sum": False}  # the older site could not read a protected job
+    job = sites[0].json("job", "submit", job_file(sites[0], dataset="nowhere", rounds=2, **plain))["id"]
     refused = sites[0].cli("job", "extend", job, "--rounds", "4", ok=False)
     assert (refused.returncode, "runs at old" in refused.stderr) == (1, True)
     sites[0].cli("job", "cancel", job)
