@@ -19,7 +19,10 @@ is_paused = true
 
 @pytest.fixture(scope="module")
 def sites():
-    with that_met({"berlin": "DE", "paris": "FR"}) as found:
+    def leave_tokens_to_the_cluster(site):
+        site.config.write_text(site.config.read_text().replace('http_tokens = "never"', ""))
+
+    with that_met({"berlin": "DE", "paris": "FR"}, leave_tokens_to_the_cluster) as found:
         yield found
 
 

@@ -28,7 +28,7 @@ ROWS = pd.DataFrame({"age": [50, 60], "visit": ["a", "b"]})
 
 @pytest.fixture
 def calls():
-    return model_calls.ModelCalls(argparse.Namespace(url="127.0.0.1:0", timeout=2.5), "risk")
+    return model_calls.ModelCalls(argparse.Namespace(url="127.0.0.1:0", timeout=2.5, token_file=None), "risk")
 
 
 @pytest.mark.parametrize(

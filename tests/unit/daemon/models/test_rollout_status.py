@@ -27,6 +27,8 @@ class Known:
     parts: dict[str, SiteRollout] = field(default_factory=dict)
     others: dict[SiteId, RolloutPeer] = field(default_factory=dict)
 
+    deployed = SimpleNamespace(deployment={WANTED.model: WANTED}.get)
+
     def running(self) -> list[Deployment]:
         return [WANTED]
 
