@@ -17,11 +17,13 @@ is_paused = true
 """
 
 
+def leave_tokens_to_the_cluster(site):
+    site.config.write_text(site.config.read_text().replace('http_tokens = "never"', ""))
+    return site
+
+
 @pytest.fixture(scope="module")
 def sites():
-    def leave_tokens_to_the_cluster(site):
-        site.config.write_text(site.config.read_text().replace('http_tokens = "never"', ""))
-
     with that_met({"berlin": "DE", "paris": "FR"}, leave_tokens_to_the_cluster) as found:
         yield found
 
@@ -99,7 +101,7 @@ def test_nothing_changes_when_an_admin_leaves_while_a_site_is_off(sites):
     assert "secrets of token till" in done.stderr
     restart(berlin)
     paris.start().wait_ready()
-    rome = admit(berlin, "rome", "IT")
+    rome = leave_tokens_to_the_cluster(admit(berlin, "rome", "IT"))
     with running(rome):
         rome.start().wait_ready()
         for site in (berlin, paris, rome):
