@@ -63,7 +63,7 @@ def test_the_persons_of_a_dataset_are_held_out_whole_and_rows_of_nobody_are_kept
 def test_persons_do_not_divide_a_time_series_a_single_person_or_rows_with_noise(tmp_path):
     for patients, options in ((PATIENTS, {"time_column": "row"}), (PATIENTS, {"is_lenient": True}), (["P1", ""], {})):
         data = visits(tmp_path, patients * 10)
-        held = [read_local_data(one, {}, **options)[1] for one in (data, replace(data, **BESIDE_SAMPLES))]
+        held = [read_local_data(source, {}, **options)[1] for source in (data, replace(data, **BESIDE_SAMPLES))]
         assert held[0]["row"].tolist() == held[1]["row"].tolist()
 
 
