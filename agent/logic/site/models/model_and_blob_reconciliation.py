@@ -80,6 +80,8 @@ CANCELLED_BYTES_MIN = 1 << 20
 """A smaller download may finish although it is needless: that takes seconds even over a satellite."""
 LOOK_INTERVAL_S = 1.0
 """Least time between two placements: many members change at once when a cluster is in trouble."""
+NEXT_PART_S = 0.5
+"""How long a full request of documents waits for the next part of its file. The last part may be full too."""
 BATCHED_PER_S = 4000
 """News that come in batches wait for further ones, the longer the more models a site has. Placing one takes some 25
 microseconds, so that never uses more than a tenth of the event loop."""
@@ -299,7 +301,7 @@ class SiteBlobs:
 
     def update_after_documents(self, now: float) -> None:
         """Call ``update_models`` once the parts of a large file have ceased to come."""
-        self._documents_end_at = now + LOOK_INTERVAL_S
+        self._documents_end_at = now + NEXT_PART_S
 
     def schedule_update(self, now: float) -> None:
         """Call ``update_models`` within ``LOOK_INTERVAL_S``, once for all changes until then."""
