@@ -9,13 +9,14 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
 from agent.cli.datasets.push import read_sharding_options
+from agent.cli.datasets.queries import read_dataset
 from agent.cli.jobs.adapter_base import AdapterBaseChecks
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import LOGS, check_without_data
@@ -24,6 +25,7 @@ from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes, with_rec
 from agent.cli.jobs.dry_run_dataset import DryRunDataset
 from agent.cli.jobs.dry_run_simulation import TRIAL_LIMITS, DryRunRound, JobDryRun, SiteFailed
 from agent.cli.jobs.fine_tuned_folder import NO_ROOM_TO_MERGE, has_only_adapter, unpack_folder
+from agent.cli.jobs.job_residency import settle_residency
 from agent.cli.jobs.metrics_formatting import listed, note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
 from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
@@ -34,16 +36,18 @@ from agent.cli.jobs.start_parameters import prepared_start
 from agent.cli.jobs.submit import FILE_BYTES_MAX
 from agent.cli.jobs.train_signature import takes_run
 from agent.cli.jobs.training_formatting import ended_before_epochs
-from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.config_lookup import DEFAULT_SOCKET, admin_client
 from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.result_folder import ABOUT, FINE_TUNED
 from agent.cli.shared.text_files import read_text
+from agent.drivers.model_files.residency_labels import label_graph, label_tensors, whole_file
 from agent.drivers.system.extras import require
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.training.job_files import parse_job_file
-from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
 from agent.foundation.ids import JobId
 from agent.foundation.toml_reading import parse_toml
 from agent.logic.bundles.code_bundle import CodeBundle
@@ -120,6 +124,7 @@ def try_job(args: argparse.Namespace) -> int:
         raise UsageError(f"there is no {args.data}", mend="name a file or directory with sample data")
     code = make_bundle(spec, file) if spec.code else None
     require("train", "a job cannot be tried here", ("torch", "safetensors"))
+    spec = replace(spec, residency=_find_residency(args, spec, code, is_given="residency" in raw))
     served_base = _find_served_base(args, spec, file) if spec.publish_base else None
     notation = int(parse_notation(args.decimal or "", args.dates or ""))
     holdout = HOLDOUT if args.holdout is None else args.holdout
@@ -150,7 +155,7 @@ def try_job(args: argparse.Namespace) -> int:
             print("regions are not simulated: all sites are averaged together")
         job = with_recipe_name(replace(spec, start="").job(identifier=JobId(spec.name), committee=()), written)
         replaced = _replaced(args, spec, raw, has_predict=code is not None and code.has_predict)
-        job = replace(job, contract=replaced.contract, takes_run=takes_run(code))
+        job = replace(job, contract=replaced.contract, takes_run=takes_run(code), labels_results=bool(job.residency))
         base_path, start_path = base.path if base else None, start.path if start else None
         sample = sample if shared is None else shared_data_of(job)
         return asyncio.run(_try(job, bundle, base_path, wheels, sample, args, start_path, replaced, shared))
@@ -170,6 +175,34 @@ def _shared_dataset(spec: JobSpec, args: argparse.Namespace) -> Iterator[DryRunD
         raise UsageError(f"--{flag} is not for a shared dataset", mend="leave it out")
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
         yield DryRunDataset(args.data, replace(options, holdout=args.holdout), Path(scratch))
+
+
+def _find_residency(
+    args: argparse.Namespace, spec: JobSpec, code: CodeBundle | None, *, is_given: bool
+) -> tuple[str, ...]:
+    """Return the residency that the submitted job would have. Most jobs need no site for that.
+
+    Raises:
+        UsageError: only a site knows it, and none responds.
+    """
+    if args.out is None:  # no file is kept
+        return spec.residency
+    try:
+        client = admin_client(args)
+    except AtollError:
+        client = AdminClient(DEFAULT_SOCKET)  # fails only if it is asked
+    dataset = None
+    if spec.shared_name:
+        with suppress(Unreachable, NotFound):  # a trial may come before the push, and reads only ``--data``
+            dataset = read_dataset(client, spec.shared_name)
+    try:
+        return settle_residency(client, spec, Path(args.file), code, dataset, is_given=is_given)
+    except Unreachable as error:
+        raise UsageError(
+            "only a site can tell which residency the result inherits from start, base or code",
+            why=error.what,
+            mend="run the command at a site or with a login, or leave out --out",
+        ) from None
 
 
 def _find_served_base(args: argparse.Namespace, spec: JobSpec, file: Path) -> ModelVersion | None:
@@ -221,7 +254,7 @@ async def _try(
                 if args.out is not None or (trial.kind and not job.publish):
                     await _export_folder(trial)
             if args.out is not None and trial.files:
-                _copy_results(trial, args.out)
+                _copy_results(trial, args.out, job.result_label)
         except SiteFailed as failed:
             _show_printed(trial, failed.site)
             problems = [] if bundle is None or shared else column_problems(await read_columns(sample), bundle)
@@ -391,8 +424,8 @@ async def _export_folder(trial: JobDryRun) -> None:
         print(f"atoll: no {FINE_TUNED}: {failed.error}", file=sys.stderr)
 
 
-def _copy_results(trial: JobDryRun, folder: Path) -> None:
-    """Copy the results.
+def _copy_results(trial: JobDryRun, folder: Path, residency: tuple[str, ...]) -> None:
+    """Copy the results, with the label that those of a real job have.
 
     Raises:
         UsageError: the folder cannot be written, or has the result of a real job.
@@ -402,11 +435,22 @@ def _copy_results(trial: JobDryRun, folder: Path) -> None:
     try:
         folder.mkdir(parents=True, exist_ok=True)
         for name, path in trial.files.items():
-            (unpack_folder if name == FINE_TUNED else shutil.copyfile)(path, folder / name)
+            if name == FINE_TUNED:  # the trainer has labelled its files
+                unpack_folder(path, folder / name)
+            else:
+                _copy_with_label(path, folder / name, residency)
         if FINE_TUNED in trial.files and has_only_adapter(folder / FINE_TUNED):
             print(f"atoll: no merged model: {NO_ROOM_TO_MERGE}", file=sys.stderr)
     except OSError as error:
         raise UsageError(f"cannot write to {folder}", why=str(error), mend="name another directory") from None
+
+
+def _copy_with_label(path: Path, target: Path, residency: tuple[str, ...]) -> None:
+    content = whole_file(path)
+    if residency:
+        content = label_graph(path, residency) if target.suffix == ".onnx" else label_tensors(content, residency)
+    with content.open() as source, target.open("wb") as copy:
+        shutil.copyfileobj(source, copy)
 
 
 def _show_printed(trial: JobDryRun, site: int) -> None:

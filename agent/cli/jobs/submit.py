@@ -23,15 +23,15 @@ from agent.cli.jobs.checks_without_data import (
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes, with_recipe_name
 from agent.cli.jobs.estimate_report import format_estimate, report_estimate
+from agent.cli.jobs.job_residency import settle_residency
 from agent.cli.jobs.privacy_steps import PrivacySteps
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.round_planning import GivenFigures, find_basis, has_choice, read_given_figures, with_chosen_exchange
 from agent.cli.jobs.start_matching import match_start
-from agent.cli.jobs.start_parameters import SUFFIX, Start, check_start_fits, prepared_start
+from agent.cli.jobs.start_parameters import Start, check_start_fits, prepared_start
 from agent.cli.jobs.status import ENDED, follow
 from agent.cli.jobs.train_signature import takes_run
 from agent.cli.jobs.training_formatting import format_exchange_note
-from agent.cli.models.result_labels import Label, check_within, find_job_label, find_labels, inherit, list_code_labels
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import check_can_publish, find_bodies, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient, Json
@@ -251,7 +251,7 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack, *, is_dry_run: bo
     code = make_bundle(spec, file) if spec.code else None
     client = caller.client
     dataset = read_dataset(client, spec.shared_name) if spec.shared_name else None
-    if residency := _settle_residency(client, spec, file, code, dataset, is_given="residency" in raw):
+    if residency := settle_residency(client, spec, file, code, dataset, is_given="residency" in raw):
         raw, spec = {**raw, "residency": [*residency]}, replace(spec, residency=residency)
     raw, is_publishers = (raw, False) if is_dry_run else _check_signer(raw, spec, caller)
     raw, served_base = _bind_adapter(raw, spec, file, client)
@@ -288,31 +288,6 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack, *, is_dry_run: bo
     return _PreparedJob(
         spec, raw, code, wheels, base, start, is_start_altered, replaced, is_publishers, file_keys, built
     )
-
-
-def _settle_residency(
-    client: AdminClient,
-    spec: JobSpec,
-    file: Path,
-    code: CodeBundle | None,
-    dataset: DatasetDetails | None,
-    *,
-    is_given: bool,
-) -> tuple[str, ...]:
-    """Return the job's own residency, or else the places that all of its dataset and files allow."""
-    start_file = spec.start if spec.start.endswith(SUFFIX) else ""
-    labels = [label for name in (start_file, spec.base) if name for label in find_labels(client, file.parent / name)]
-    labels += list_code_labels(code) if code else ()
-    if is_given:
-        check_within(client, spec.residency, labels, "residency")
-    if spec.residency:  # the site compares it with that of the dataset, and of the job that ``start`` names
-        return spec.residency
-    if not (is_given or start_file):
-        labels += find_job_label(client, spec.start.partition(":")[0])
-    of_dataset = tuple(dataset.residency) if dataset is not None else ()
-    if labels and of_dataset:
-        labels.append(Label(spec.dataset, of_dataset))
-    return inherit(client, labels, "the job") if labels else of_dataset
 
 
 def _check_signer(raw: Json, spec: JobSpec, caller: Caller) -> tuple[Json, bool]:

@@ -7,6 +7,7 @@ import pytest
 from preloaded import preloaded
 from safetensors.numpy import load_file
 
+from agent.drivers.model_files.residency_labels import read_graph_label, read_tensors_label
 from tests.effort import only_first
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -51,6 +52,21 @@ def test_an_example_learns(
     reached = told["rounds"][-1]["metrics"][metric.removeprefix("-")]
     assert (-reached if metric.startswith("-") else reached) >= least
     assert {path.name for path in out.iterdir()} == RESULTS
+
+
+def test_the_results_carry_the_residency_of_the_job_or_of_its_start(tmp_path: Path) -> None:
+    make_data("breast_cancer", tmp_path)
+    (tmp_path / "cancer.py").write_text((EXAMPLES / "breast_cancer/cancer.py").read_text())
+    keys = (EXAMPLES / "breast_cancer/job.toml").read_text()
+    for out, key in (("first", 'residency = ["DE"]'), ("second", 'start = "first/final.safetensors"')):
+        (tmp_path / "job.toml").write_text(f"{key}\n{keys}")
+        short = ("--sites", 1, "--rounds", 1)
+        try_job(tmp_path / "job.toml", "--data", tmp_path / "patients.csv", *short, "--out", tmp_path / out)
+        assert read_graph_label((tmp_path / out / "model.onnx").read_bytes()) == ("DE",)
+        for name in ("final.safetensors", "best.safetensors"):
+            with (tmp_path / out / name).open("rb") as file:
+                assert read_tensors_label(file) == ("DE",)
+            assert load_file(tmp_path / out / name)
 
 
 def test_an_error_is_shown_with_its_line_and_what_the_job_file_lacks(tmp_path: Path) -> None:

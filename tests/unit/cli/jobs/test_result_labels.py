@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from safetensors.numpy import save_file
 
-from agent.cli.jobs import submit
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.job_residency import settle_residency
 from agent.cli.models import result_labels
 from agent.foundation.errors import Refused
 from agent.logic.federation.job_spec import parse_job_spec
@@ -40,7 +40,7 @@ def settle(tmp_path, monkeypatch):
         )
         dataset = DatasetDetails.read({"residency": [*of_dataset]})
         code = make_bundle(spec, file)
-        return submit._settle_residency(Mock(get=common), spec, file, code, dataset, is_given="residency" in keys)
+        return settle_residency(Mock(get=common), spec, file, code, dataset, is_given="residency" in keys)
 
     return settle
 
