@@ -108,3 +108,5 @@ class JobProtection(JsonObject):
     """In words."""
     sites: list[SiteAccount]
     unanswered: Sequence[Unanswered] = ()
+    former_sites: Sequence[str] = ()
+    """Senders whose keys were revoked or retired since. They can never answer, so they are not ``unanswered``."""

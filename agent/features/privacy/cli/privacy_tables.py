@@ -52,6 +52,8 @@ class LedgerTables(LedgerOutput):
         columns = ("sent by", "updates", "evaluations", "epsilon", "dataset's budget", "room for")
         print_table(columns, rows, nothing="No site with the dataset has reported its ledger.")
         print_unanswered(privacy.unanswered, "INCOMPLETE: no ledger from")
+        if privacy.former_sites:
+            print(clean(f"also sent by keys that were revoked or retired since: {', '.join(privacy.former_sites)}"))
         if rows and privacy.epsilon and privacy.unit == "site":
             print("These epsilons are for one row or person, which costs more than the job's epsilon for a whole site.")
 

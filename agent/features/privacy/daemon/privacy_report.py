@@ -31,7 +31,7 @@ from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.features.privacy.logic.budget.accountant import add, epsilon_of
 from agent.features.privacy.logic.budget.ledger import Account, Ledger, protection_of
 from agent.features.privacy.logic.budget.plan import epsilon_max
-from agent.foundation.errors import NotFound, Unreachable, UsageError
+from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import SiteId
 from agent.foundation.ids import short as short_id
@@ -72,7 +72,7 @@ class AdminPrivacy(JobPrivacy):
     ) -> None:
         """Keeps the answers about one job only."""
         self._site, self._ledgers, self._questions, self._witnesses = site, ledgers, questions, witnesses
-        self._last: tuple[object, float, FleetAnswers[JobAccount]] = (None, 0.0, FleetAnswers())
+        self._last: tuple[object, float, FleetAnswers[JobAccount], list[str]] = (None, 0.0, FleetAnswers(), [])
 
     def ledgers(self) -> list[LedgerReport]:
         """Each data set's ledger."""
@@ -149,11 +149,12 @@ class AdminPrivacy(JobPrivacy):
         """What ``atoll job show`` says. Only for a protected job are other sites asked."""
         job, value = machine.job, machine.value
         progress = job.id, value and (value.round, value.state)
-        about, asked_at, accounts = self._last
+        about, asked_at, accounts, former = self._last
         if about != progress or monotonic_s() - asked_at >= FRESH_S:
-            accounts = await self._ask_accounts(job, await _list_senders(machine, store))
+            senders = await _list_senders(machine, store)
+            accounts, former = await self._ask_accounts(job, senders), self._name_former(senders)
             if job.privacy.epsilon or job.privacy.secure_sum:
-                self._last = progress, monotonic_s(), accounts
+                self._last = progress, monotonic_s(), accounts, former
         privacy = job.privacy
         each = " in each cycle" if job.repeat and job.privacy.epsilon else ""
         return JobProtection(
@@ -169,7 +170,13 @@ class AdminPrivacy(JobPrivacy):
             protection=protection_of(job.privacy) + each,
             sites=_list_accounts(accounts),
             unanswered=accounts.list_unanswered(),
+            former_sites=former,
         )
+
+    def _name_former(self, senders: Collection[SiteId]) -> list[str]:
+        """Name the revoked and retired ones, with their ids: a recovered or new machine may have the same name."""
+        site = self._site
+        return sorted(f"{name_of(site, key)} ({short_id(key)})" for key in senders if site.identities.is_gone(key))
 
     async def warning(self, job: Job) -> str:
         """For the author of a new job: the sites whose budget it may exceed, and those whose budget is unknown.
@@ -216,15 +223,9 @@ class AdminPrivacy(JobPrivacy):
                 name, PRIVACY_ACCOUNT, PRIVACY_ACCOUNT.arguments(dataset=job.dataset, job=job.id)
             )
 
-        gone = {sender for sender in senders if site.identities.is_gone(sender)}
-        offline.update(name_of(site, sender) for sender in senders if sender not in gone)  # unless they are asked
-        found = await ask_fleet(names, ask, offline=offline, wait_s=ASK_S, sites_max=ASKED_MAX, at_once=ASKED_MAX)
-        for sender in gone:
-            name = name_of(site, sender)
-            if name in names or name in offline:  # a new machine has its name, but not its ledger
-                name = f"{name} ({short_id(sender)})"
-            found.add(name, Unreachable("it was revoked or retired"))
-        return found
+        present = (sender for sender in senders if not site.identities.is_gone(sender))
+        offline.update(name_of(site, sender) for sender in present)  # unless they are asked
+        return await ask_fleet(names, ask, offline=offline, wait_s=ASK_S, sites_max=ASKED_MAX, at_once=ASKED_MAX)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

@@ -193,5 +193,6 @@ async def test_a_job_names_senders_of_earlier_rounds_that_are_no_members_any_mor
     machine = SimpleNamespace(job=job("a"), value=None, history=SimpleNamespace(content=lambda _: None))
     shown = await fleet.privacy.of_job(machine, store)
     missing = {group["why"]: group["sites"] for group in shown["unanswered"]}
-    assert missing["it was revoked or retired"] == ["clinic (636c696e)", "revoked"]
+    assert shown["former_sites"] == ["clinic (636c696e)", "revoked (7265766f)"]
     assert missing["it is offline"] == ["forgotten", "stopped"]
+    assert "it was revoked or retired" not in missing, "the report would stay incomplete for ever"

@@ -55,7 +55,9 @@ export function accountsPanel() {
       hasNoise = privacy.epsilon > 0;
       panel.hidden = !hasNoise && !privacy.secure_sum;
       if (!panel.hidden) sites.update(privacy.sites);
-      setText(missing, unansweredText(privacy));
+      const former = privacy.former_sites ?? [];
+      const formerText = former.length ? `Also sent by keys that were revoked or retired since: ${former.join(", ")}.` : "";
+      setText(missing, [unansweredText(privacy), formerText].filter(Boolean).join(" "));
     },
   };
 }
