@@ -103,8 +103,7 @@ class LocalRounds:
         self.earlier = EarlierModels(keeps_state=not job.privacy.epsilon)
         device = torch.device("cuda", rank.local) if self.takes_run and torch.cuda.is_available() else "cpu"
         saved = SavedStates(folder, rank, cycle, torch.device(device), self._note_once)
-        # A launcher would copy the files from its hosts and back in every round.
-        self.run = Run(rank, torch.device(device), saved if rank.network == "private" else None)
+        self.run = Run(rank, torch.device(device), saved)
         self._check = TrainingCheck(rank)
         self._iterations: dict[int, Iteration] = {}
         self._last_round = 0

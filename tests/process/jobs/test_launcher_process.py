@@ -99,6 +99,15 @@ def train(net, data, round, checkpoint, held_in=0, fails=False, bytes_wanted=0):
         tell("new_group", lambda: distributed.new_group([0]))
         tell("NCCL's calls", as_nccl)
 """
+WITH_MOMENTS = f"""{MODEL}
+def train(net, data, run):
+    together = run.keep("ddp", lambda: nn.parallel.DistributedDataParallel(net) if run.processes > 1 else net)
+    optimizer = run.keep("optimizer", lambda: torch.optim.Adam(net.parameters(), lr=0.01))
+    for inputs, targets in run.batches(data):
+        nn.functional.cross_entropy(together(inputs), targets).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+"""
 WITH_BASE = f"""
 import os, socket
 import brought, torch, transformers
@@ -250,6 +259,14 @@ def test_slurm_gives_the_result_of_local_processes_also_after_a_queue_and_a_kill
     wanted_at = {(*row, node) for row in wanted for node in NODES}
     assert checks(sites[2], job) == wanted_at | {("checkpoint", "works", "n1")}
     wait_until_empty(rack)
+
+
+def test_the_optimizer_goes_on_from_round_to_round_as_with_local_processes(sites: list[Daemon], rack: Rack) -> None:
+    results = []
+    for settings in ("[training.code]\nprocesses = 2", rack.settings(rack.srun(*SRUN))):
+        use(sites, settings)
+        results.append(result(sites, submit(sites[0], WITH_MOMENTS)))
+    assert results[0] == results[1]
 
 
 def test_the_rack_holds_nothing_after_the_agent_s_death_and_after_a_cancellation(
