@@ -154,13 +154,9 @@ class SimulatedContext:
         """See ``JobContext``."""
         return self._world.sites[self._world.index[site]].is_metered
 
-    def would_replace(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
-        """Nothing else makes models here."""
-        return False
-
-    def find_served(self, job: Job) -> ServedVersion:  # noqa: ARG002 - the protocol's shape
+    def find_served(self, job: Job) -> ServedVersion | None:  # noqa: ARG002 - the protocol's shape
         """The simulated job is the only one."""
-        return ServedVersion()
+        return None
 
     def serves_named_rows(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
         """Simulated models have no columns."""

@@ -44,6 +44,7 @@ name = "sizes"
 code = "sizes.py"
 dataset = "sizes"
 publish = "load"
+publish_if_worse = true  # a sine tells nothing about the size
 deploy_sites = ["hub"]
 inherit = false
 rounds = 1

@@ -208,3 +208,20 @@ def test_a_worse_cycle_is_held_back_and_the_next_starts_from_the_served_model_at
             assert loss < 0.15
             served = value.parameters
     assert held_back
+
+
+def test_with_secure_sums_no_cycle_replaces_a_better_version_although_none_starts_from_it():
+    job = Standing(is_gated=True, rounds=2, patience=2, secure_sum=True, sites_min=3)
+    job.after(300)
+    served = job.value.best.parameters
+    held_back = 0
+    for cycle in range(2, 14):
+        job.rows[cycle] = 10
+        _, version = job.after(300)
+        assert job.value.cycle.number == cycle
+        if version < cycle:
+            held_back += 1
+        else:
+            assert (served[0] - job.value.best.parameters[0]) / 257 < 0.15  # see ``metrics_of``
+            served = job.value.best.parameters
+    assert 0 < held_back < 12

@@ -81,6 +81,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     if type(core.effect_runner.ledgers) is Ledgers:
         core.notes.add(keep_unread_totals(store))
     site.job_context.machines = machines
+    site.job_context.tombstone = site.site_jobs.tombstone
     await core.trainers.tidy([job for job, machine in machines.items() if not machine.is_over])
     datasets = core.effect_runner.datasets
     results = AdminJobResults(driver, blobs, core.mesh, core.trainers, datasets)

@@ -65,6 +65,7 @@ def _value(data: bytes | None) -> bytes | None:
         return None
     reason = value.reason and f"the reason is {WITHHELD}"  # that of a failed export names metrics
     value = replace(value, totals=replace(value.totals, samples=0, tokens=0))
+    value = replace(value, cycle=replace(value.cycle, served_metrics=()))
     return encode_value(replace(value, best=_evaluation(value.best), final=_evaluation(value.final), reason=reason))
 
 

@@ -297,6 +297,12 @@ class JobSpec:
         """Whether it has keys that sites of 0.1 would ignore, with a wrong result."""
         return bool(self.patience or self.start or self.evaluate_only)
 
+    @property
+    def needs_measured_round(self) -> bool:
+        """Whether its model must be checked, although a cycle with secure sums cannot evaluate its last round."""
+        is_checked = bool(self.publish) and not self.publish_if_worse and not self.privacy.document().is_enforced
+        return is_checked and self.repeat is not None and self.privacy.secure_sum
+
     def job(self, *, identifier: JobId, committee: tuple[SiteId, ...], regions: tuple[Region, ...] = ()) -> Job:
         """The document's body, with what only the site can add; it has no end date yet.
 
@@ -313,6 +319,8 @@ class JobSpec:
         if repeat := self.repeat:
             cycles_max = min(repeat.cycles_max, ROUNDS_MAX // self.rounds)
             values["repeat"] = Repeat(repeat.labels_new, float(repeat.hours_min), cycles_max)
+        if self.needs_measured_round:  # so much patience never stops a cycle, and makes its best round the result
+            values["patience"] = self.patience or self.rounds
         values["robust_rule"] = "" if self.rule == "mean" else self.rule
         for name, digest in (("base", self.base), ("wheels", self.wheels), ("start", self.start)):
             values[name] = _digest(name, digest) if digest else b""
@@ -501,6 +509,10 @@ def _problems_of_repeat(spec: JobSpec) -> Iterator[Problem]:
     if spec.trees and (misfit := spec.trees.find_misfit_of_repeat(spec)):
         misfits[misfit] = True
     yield from (Problem(("repeat",), f"repeat does not go with {why}") for why, is_set in misfits.items() if is_set)
+    if spec.needs_measured_round and spec.rounds == 1:
+        text = "with secure aggregation, only a second round measures the cycle's model before it is published"
+        mend = "raise it, or set publish_if_worse = true and compare the versions by a rollout with better_on"
+        yield Problem(("rounds",), f"rounds is 1, but {text}; {mend}")
     if spec.repeat.labels_new and spec.privacy.document().is_enforced:
         text = 'must be 0 with unit = "shard" or "site", where no count of rows leaves a site; hours_min sets the pace'
         yield Problem(("repeat",), f"repeat.labels_new {text}")

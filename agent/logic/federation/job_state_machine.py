@@ -277,6 +277,7 @@ class JobMachine:
         self._read_again = self._has_tidied = False
         self._schedule, self._announcement = ReadSchedule(context, rng), EndAnnouncement(env, rng)
         self._reading_since: float | None = None
+        self._is_new = is_new
         self.read_at = -NEVER
         """When the last read began that has found a value, or no majority."""
         self._vacant_since = now if restored.value is None else NEVER
@@ -890,6 +891,11 @@ class JobMachine:
         role = self._role
         is_told = role == "member" or (role == "follower" and self.value is not None)
         return self.is_over or is_told or self.read_at >= since
+
+    @property
+    def is_unread(self) -> bool:
+        """Whether the job may have ended unnoticed: this site has not read its register yet, or cannot."""
+        return not self.is_over and (bool(self._schedule.failures) or (self.read_at == -NEVER and not self._is_new))
 
     def _files_arrived(self, now: float) -> None:
         """This site may be able to train or aggregate now."""

@@ -25,7 +25,7 @@ from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.rounds.aggregator_takeover import STILL_READING
 from agent.logic.federation.rounds.early_stopping import evaluation_of_result
 from agent.logic.federation.rounds.job_protections import NO_PROTECTIONS, JobProtections
-from agent.logic.federation.rounds.publication_check import find_published_form, find_published_result
+from agent.logic.federation.rounds.publication_check import describe_published, find_published_form
 from agent.logic.federation.standby import RECOVERY_KEY
 from agent.logic.federation.state import effect_queue, tombstone
 from agent.logic.federation.state import events as job_events
@@ -146,6 +146,8 @@ class SiteJobContext:
         """Why this site does not train for a while; empty if it does."""
         self.machines: Mapping[JobId, JobMachine] = {}
         """Those of ``SiteJobs``, which is made later."""
+        self.tombstone: Callable[[JobId], Tombstone | None] = lambda _: None
+        """That of ``SiteJobs``."""
         self.notice_refusal: Callable[[Job], str] = lambda _: ""
         """Why a job waits so that the operator can stop it; set by the feature ``privacy``."""
         self._no_room: dict[Digest, str] = {}
@@ -285,30 +287,36 @@ class SiteJobContext:
     def _loss_refusal(self, job: Job) -> str:
         return FORGOTTEN_SUMS if job.privacy.secure_sum and self.may_have_forgotten(job) else ""
 
-    def would_replace(self, job: Job) -> bool:
+    def find_served(self, job: Job) -> ServedVersion | None:
         """See ``JobContext``."""
-        is_pushed = any(version.name == job.publish for version in self._catalog.of_kind(ModelVersion))
-        others = (other for other in self._catalog.of_kind(Job) if other.id != job.id)
-        return is_pushed or any(other.publish == job.publish for other in others)
-
-    def find_served(self, job: Job) -> ServedVersion:
-        """See ``JobContext``."""
+        signed = [version for version in self._catalog.of_kind(ModelVersion) if version.name == job.publish]
+        retired = {version.manifest for version in signed if version.is_retired}
+        found = [(self._published_ms(version), ServedVersion()) for version in signed if not version.is_retired]
+        for other in self._catalog.of_kind(Job):
+            if other.publish == job.publish and other.id != job.id:
+                found += self._list_newest_version(other, job, retired)
+        if not found:
+            return None
+        # A job's version keeps its date when it is signed, and then the job knows more than the document.
+        _, served = max(reversed(found), key=lambda dated: dated[0])
         entry = self._catalog.get(Key("deployment", job.publish))
         deployment = entry.body if entry is not None and isinstance(entry.body, Deployment) else None
         is_compared = bool(deployment and deployment.is_active and deployment.rollout and deployment.rollout.better_on)
-        found = ServedVersion(is_compared_by_rollout=is_compared)
-        signed = [version for version in self._catalog.of_kind(ModelVersion) if version.name == job.publish]
-        retired = {version.manifest for version in signed if version.is_retired}
-        newest_ms = max((self._published_ms(version) for version in signed if not version.is_retired), default=1)
-        for machine in self.machines.values():
-            other, value = machine.job, machine.value
-            if other.publish != job.publish or value is None:
-                continue
-            published_ms, _ = find_published_form(other, value)
-            if published_ms >= newest_ms and value.exported not in retired:
-                newest_ms = published_ms
-                found = replace(found, job=other, result=find_published_result(other, value))
-        return found
+        return replace(served, is_compared_by_rollout=is_compared)
+
+    def _list_newest_version(self, job: Job, successor: Job, retired: set[Digest]) -> list[tuple[int, ServedVersion]]:
+        """Return the date and description of the job's newest version, if it has one or may have one."""
+        machine = self.machines.get(job.id)
+        if machine is None:
+            stone = self.tombstone(job.id)
+            has_model = stone is not None and stone.model_bytes and stone.result not in retired
+            return [(job.submitted_ms, ServedVersion(job))] if has_model and not job.is_cancelled else []
+        if machine.value is not None and (machine.cycle.versions or (machine.value.exported and not job.is_cancelled)):
+            published_ms, _ = find_published_form(job, machine.value)
+            return [] if machine.value.exported in retired else [(published_ms, describe_published(job, machine.value))]
+        # As after a recovery. A job that was submitted later will outrank the successor anyway.
+        may_precede = job.dataset == successor.dataset and job.submitted_ms <= successor.submitted_ms
+        return [(job.submitted_ms, ServedVersion(job, is_unread=True))] if may_precede and machine.is_unread else []
 
     def _published_ms(self, version: ModelVersion) -> int:
         entry = self._catalog.get(Key("model", f"{version.name}:{version.version}"))

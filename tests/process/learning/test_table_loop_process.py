@@ -46,6 +46,7 @@ name = "risk"
 code = "model.py"
 dataset = "visits"
 publish = "risk"
+publish_if_worse = true  # the rollout compares the versions
 rounds = 1
 seed = 1
 epochs = 20

@@ -39,6 +39,7 @@ from functools import partial
 from typing import Literal
 
 from agent.foundation.backoff import Backoff
+from agent.foundation.check_result import CheckResult
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, TRANSFER_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER
@@ -461,7 +462,22 @@ class Aggregator:
             self._waiting_for = "the metrics of the first round"
             self._later("finish", now + RETRY_S)
             return
-        self._commit_result(self._check_start() if is_compared else None, now)
+        served = self._find_served() if digest is not None else None
+        if served is not None and served.is_unread and now < self._chosen_at + OPENING_SOUGHT_S:
+            self._waiting_for = "the metrics of the served version"
+            self._later("finish", now + RETRY_S)
+            return
+        self._commit_result(self._check_start() if is_compared else None, served, now)
+
+    def _find_served(self) -> ServedVersion | None:
+        """Return the version that the model would replace; None if there is none, or the cycle has started from it."""
+        job, cycle = self._job, self._value.cycle
+        served = self._context.find_served(job)
+        if not cycle.versions:
+            return served
+        if not (job.privacy.secure_sum and cycle.served_metrics):  # see ``find_restart``
+            return None
+        return replace(served or ServedVersion(), job=job, metrics=cycle.served_metrics, is_unread=False)
 
     def _find_best(self) -> Evaluation | None:
         """Return the best round, now that the last one is evaluated too."""
@@ -483,54 +499,51 @@ class Aggregator:
         return check_start(job, measure_base(self._history.opening), result, earlier, self._metrics_noise)
 
     def _judge(
-        self, metrics: Metrics, findings: Findings, start_check: ModelCheck | None
+        self, result: Evaluation, findings: Findings, start_check: ModelCheck | None, served: ServedVersion | None
     ) -> tuple[str, ModelCheck | None]:
-        """Return why the exported model is held back, and its comparison with the version of another job or a push.
-
-        The first model under a name replaces nothing better, so it is held back only if it was not trained at all.
-        """
+        """Return why the exported model is held back, and its comparison with the served version."""
         job, value, noise = self._job, self._value, self._metrics_noise
-        assert value.parameters is not None, "a round was committed"
         rounds = [
             known.round_metrics
             for known in self._history.rounds.values()
             if known.round > value.cycle.after and known.round_metrics
         ]
-        result = (self._find_best() if job.patience else None) or evaluation(value.round, value.parameters, metrics)
-        replaces_other = not value.cycle.versions and self._context.would_replace(job)
-        replaces = replaces_other or bool(value.cycle.versions)
-        served = self._context.find_served(job) if replaces_other else None
-        served_check = None if served is None else self._check_served(served, result.all_metrics)
+        last = Measurement(self._evaluation.combined()[0], self._evaluation.by_site)
+        served_check = None if served is None else self._check_served(served, result.all_metrics, start_check)
         held_because = explain_hold(
             job,
-            start_check if replaces else None,
+            start_check,
             served=served_check,
-            learning=check_learning(job, result, noise) if replaces else None,
-            is_noise=is_only_noise(job, Measurement(metrics, self._evaluation.by_site), rounds, noise),
+            learning=check_learning(job, result, noise),
+            is_noise=is_only_noise(job, last, rounds, noise),
             loses_names=findings.answers == TENSORS and self._context.serves_named_rows(job),
-            loses_rows=served is not None and refuses_more_rows(findings.rows, served),
+            loses_rows=not value.cycle.versions and refuses_more_rows(findings.rows, served),
             untrained=explain_untrained(job, value.totals, result.all_metrics),
-            is_constant=replaces and ignores_input(job, self._reaction, metrics, noise),
+            is_constant=ignores_input(job, self._reaction, result.all_metrics, noise),
         )
         return held_because, served_check
 
-    def _check_served(self, served: ServedVersion, metrics: Metrics) -> ModelCheck | None:
+    def _check_served(self, served: ServedVersion, metrics: Metrics, start: ModelCheck | None) -> ModelCheck | None:
         """None if the check ``start`` has measured that version, and on today's rows."""
         job, earlier = self._job, served.job
-        if earlier is not None and earlier.id == job.start_job:
+        is_start_measured = start is not None and start.result != CheckResult.NOT_MEASURED
+        if is_start_measured and earlier is not None and earlier.id == job.start_job:
             return None
         noise = max(self._metrics_noise, self._protections.metrics_noise(earlier or job))
         return check_served(job, served, metrics, noise)
 
-    def _commit_result(self, start_check: ModelCheck | None, now: float) -> None:
+    def _commit_result(self, start_check: ModelCheck | None, served: ServedVersion | None, now: float) -> None:
         """End the job or its cycle, with the exported model unless a check speaks against it."""
         digest, size = self._exported or (None, 0)
         metrics, findings = self._evaluation.combined()
+        assert self._value.parameters is not None, "a round was committed"
+        last = evaluation(self._value.round, self._value.parameters, metrics)
+        result = (self._find_best() if self._job.patience else None) or last
         reason, served_check = self._not_exported_because, None
         if digest is not None:
             findings = replace(findings, answers=self._of_export.answers, rows=self._of_export.rows)
             findings, why = judged(self._export_check.replies.values(), findings)
-            held_because, served_check = self._judge(metrics, findings, start_check)
+            held_because, served_check = self._judge(result, findings, start_check, served)
             reason = UNPUBLISHED + why if why else held_because
             if reason:
                 digest = None
@@ -552,7 +565,8 @@ class Aggregator:
         )
         if self._job.repeat:
             unix_ms = max(0, int(1000 * self._context.unix_s(now)))
-            change = together(change, end_cycle(self._job, unix_ms, self.epoch, self._outbox.operation()))
+            rest = end_cycle(self._job, result.all_metrics, unix_ms, self.epoch, self._outbox.operation())
+            change = together(change, rest)
         if named := tuple(blob for blob in (digest, by_site) if blob is not None):
             self._secure(named, change, now)
         else:

@@ -1,8 +1,8 @@
 """Decides from a job's metrics whether its model is held back instead of published.
 
-A model is held back only on evidence: it is worse than the one that it started from or the served one, it is no
-better than guessing, it refuses requests that the served one takes, it ignores its input, a job with ``epsilon`` has
-used next to no rows, or the recipe ``causal-lm`` has no token or no loss to show. Only figures that have left the sites
+A model is held back if it is worse than the one that it started from or the served one, the served one's metrics are
+missing, it is no better than guessing, it refuses held-out rows, it ignores its input, a job with ``epsilon`` has used
+next to no rows, or the recipe ``causal-lm`` has no token or no loss to show. Only figures that have left the sites
 already are read, so this costs no privacy.
 
 ``noise`` is always the job's ``JobProtections.metrics_noise``.
@@ -69,6 +69,7 @@ ONLY_NOISE: Final = "it is probably noise, because the code has used next to non
 IGNORES_INPUT: Final = "its answers hardly depend on the input (look at weight decay and the learning rate)"
 ONLY_GUESSES: Final = "it is no better than guessing"
 REFUSES_ROWS: Final = "as requests, some held-out rows get no prediction"
+LACKS_SERVED_METRICS: Final = "the aggregator lacks the metrics of the served version"
 OF_CODE: Final = ("loss", "perplexity")
 """Metrics that mean something else with another loss function or tokenizer."""
 
@@ -128,25 +129,14 @@ def check_served(job: Job, served: ServedVersion, result: Metrics, noise: float)
     """Compare the result with what the job of the served version has reported; ``noise``: the larger of both jobs'."""
     if served.is_compared_by_rollout:
         return ModelCheck(CheckResult.NOT_MEASURED, "the rollout compares both versions on the same rows")
-    if served.job is None or served.result is None or served.job.dataset != job.dataset:
+    if served.job is None or served.job.dataset != job.dataset:
         why = "no job has reported its metrics on this dataset; a rollout with better_on compares any two versions"
         return ModelCheck(CheckResult.NOT_MEASURED, why)
+    if not served.metrics and dict(result).get("holdout"):
+        return ModelCheck(CheckResult.NOT_MEASURED, LACKS_SERVED_METRICS)
     is_same_code = (served.job.code, served.job.base) == (job.code, job.base)
-    earlier = tuple((name, value) for name, value in served.result.all_metrics if is_same_code or name not in OF_CODE)
-    when = "in the served version"
-    check = _compare_on_same_rows(job, Measurement(earlier), Measurement(result), noise, when)
-    if check.result == CheckResult.NOT_MEASURED and (fall := _find_far_fall(job, earlier, result, noise)):
-        # Few or other rows may explain it, but they do not show that the new model is as good as the working one.
-        return ModelCheck(CheckResult.FAILED, f"{fall.text} {when}")
-    return check
-
-
-def _find_far_fall(job: Job, start: Metrics, result: Metrics, noise: float) -> _Change | None:
-    """Return a deciding metric that is far worse, unless another is clearly better."""
-    changes = _measure_changes(job, dict(start), dict(result), noise)
-    if any(change.gain > change.margin for change in changes):
-        return None
-    return next((change for change in changes if change.is_far_worse), None)
+    earlier = tuple((name, value) for name, value in served.metrics if is_same_code or name not in OF_CODE)
+    return _compare_on_same_rows(job, Measurement(earlier), Measurement(result), noise, "in the served version")
 
 
 def _compare_on_same_rows(job: Job, start: Measurement, result: Measurement, noise: float, when: str) -> ModelCheck:
@@ -173,7 +163,10 @@ def _average(measured: Measurement, sites: list[SiteId]) -> Metrics:
 def compare(
     job: Job, start: Metrics, result: Metrics, noise: float, when: str = "before training", widening: float = 1.0
 ) -> ModelCheck:
-    """Fail if a deciding metric is clearly worse and none is clearly better; ``widening`` multiplies the margins."""
+    """Fail if a deciding metric is clearly or far worse, and none is clearly better.
+
+    ``widening`` multiplies the margins.
+    """
     before = dict(start)
     after = dict(result)
     if not (before.get("holdout") and after.get("holdout")):
@@ -190,6 +183,9 @@ def compare(
     for change in changes:
         if -change.gain > widening * change.margin:
             return ModelCheck(CheckResult.FAILED, f"{change.text} {when}")
+    # Few or other rows may explain a far fall, but they do not show that the new model is as good as the working one.
+    if doubtful and not any(change.gain > change.margin for change in changes):
+        return ModelCheck(CheckResult.FAILED, f"{doubtful[0].text} {when}")
     if not changes[0].is_precise:
         doubtful.append(changes[0])
     return _pass_unless_doubtful(changes[0], doubtful, when)
@@ -220,8 +216,6 @@ def _choose_metrics(job: Job, known: set[str]) -> list[str]:
 
 
 def _measure_changes(job: Job, before: dict[str, float], after: dict[str, float], noise: float) -> list[_Change]:
-    if not (before.get("holdout") and after.get("holdout")):
-        return []
     return [_measure_change(job, metric, before, after, noise) for metric in _choose_metrics(job, {*before} & {*after})]
 
 
@@ -333,9 +327,9 @@ def _check_noisy_learning(job: Job, metrics: dict[str, float], noise: float | No
     return ModelCheck(CheckResult.NOT_MEASURED, f"{figure}, which noise alone may explain; test the model before use")
 
 
-def refuses_more_rows(rows: str, served: ServedVersion) -> bool:
-    """Whether the model refuses held-out rows (``Findings.rows``), and the served version is not known to do so too."""
-    return rows == SOME_HELD_OUT and (served.result is None or served.result.findings.rows != SOME_HELD_OUT)
+def refuses_more_rows(rows: str, served: ServedVersion | None) -> bool:
+    """Whether the model refuses held-out rows (``Findings.rows``), and no served version is known to do so too."""
+    return rows == SOME_HELD_OUT and (served is None or served.rows != SOME_HELD_OUT)
 
 
 def ignores_input(job: Job, reaction: str, result: Metrics, noise: float) -> bool:
@@ -375,12 +369,13 @@ def find_published_form(job: Job, value: JobValue) -> tuple[int, str]:
     return published_ms, NAMES if job.trees else form
 
 
-def find_published_result(job: Job, value: JobValue) -> Evaluation | None:
-    """Return the evaluation of a job's newest version; a standing job has only that of its last cycle."""
-    if value.final is None or (value.cycle.versions and value.cycle.versions[-1].round != value.final.round):
-        return None
+def describe_published(job: Job, value: JobValue) -> ServedVersion:
+    """Return what a job's register tells of its newest version."""
+    versions = value.cycle.versions
     result = evaluation_of_result(job, value)
-    return result and replace(result, findings=value.final.findings)
+    if result is None or (versions and versions[-1].round != value.round):
+        return ServedVersion(job, value.cycle.served_metrics)
+    return ServedVersion(job, result.all_metrics, value.final.findings.rows if value.final else "")
 
 
 def explain_hold(
@@ -408,6 +403,7 @@ def explain_hold(
         IGNORES_INPUT if is_constant else "",
         _describe_failure(ONLY_GUESSES, learning),
         REFUSES_ROWS if loses_rows else "",
+        _describe_missing_comparison(served),
     )
     why = next(filter(None, causes), "")
     if job.publish_if_worse or not why:
@@ -422,10 +418,17 @@ def _describe_failure(meaning: str, check: ModelCheck | None) -> str:
     return f"{meaning}: {check.reason}" if check is not None and check.result == CheckResult.FAILED else ""
 
 
+def _describe_missing_comparison(served: ModelCheck | None) -> str:
+    if served is None or served.reason != LACKS_SERVED_METRICS:
+        return ""
+    return f"{LACKS_SERVED_METRICS} (if start names that version's job, the sites measure both models)"
+
+
 def find_restart(job: Job, value: JobValue, noise: float) -> Digest | None:
     """Return the parameters from which the next cycle starts instead of the last ones, because those are worse.
 
-    Otherwise the next model would be compared with a bad start, and would replace the good version after all.
+    Otherwise the next model would be compared with a bad start, and would replace the good version after all. A site
+    joins only one secure sum from the same parameters, so such a job goes on, and has the check ``served`` instead.
     """
     if job.trees or job.privacy.secure_sum or job.publish_if_worse:
         return None

@@ -121,12 +121,11 @@ class JobContext(Signer, Protocol):
         """Whether the site's traffic costs money."""
         ...
 
-    def would_replace(self, job: Job) -> bool:
-        """Whether a push or another job may have made a version of the model that ``job`` publishes."""
-        ...
+    def find_served(self, job: Job) -> ServedVersion | None:
+        """What is known of the newest version that a push or another job has made of the model that ``job`` publishes.
 
-    def find_served(self, job: Job) -> ServedVersion:
-        """What is known of the newest version of the model that ``job`` publishes."""
+        None if there is none.
+        """
         ...
 
     def serves_named_rows(self, job: Job) -> bool:

@@ -52,6 +52,8 @@ ENDED: Final[tuple[State, ...]] = ("finished", "failed")
 _RANK: dict[str, int] = {"running": 0, "exporting": 1, "resting": 2, "finished": 3, "failed": 3}
 VERSIONS_KEPT = 4
 """Published versions that a standing job's register has room for."""
+COMPARED_METRICS: Final = ("accuracy", "auc", "f1", "loss", "mse", "mae", "rmse", "chance", "holdout", "sites")
+"""What ``rounds/publication_check`` reads besides ``Job.best``. The register has no room for a third whole set."""
 PAID_FAILURES_MAX = 3
 """Failed cycles in a row that end a job with ``epsilon``: each costs budget, and bad cells do not fail such a job."""
 UNPUBLISHED: Final = "no model was published: "
@@ -165,8 +167,13 @@ class ServedVersion(Struct):
     """What a site knows of the newest version under the name that a job publishes."""
 
     job: Job | None = None
-    """The one that has made it; None: it was pushed, or there is none."""
-    result: Evaluation | None = None
+    """The one that has made it; None: it was pushed."""
+    metrics: Metrics = ()
+    """Those that the job has reported; empty if they are not known here."""
+    rows: CheckedRows = ""
+    """As in ``Findings``."""
+    is_unread: bool = False
+    """The site cannot tell yet whether the job has published its model."""
     is_compared_by_rollout: bool = False
     """The model's deployment has ``better_on``."""
 
@@ -225,6 +232,8 @@ class Cycle(Struct):
     """Cycles since the last one that completed its rounds."""
     fallback: BlobDigest | None = omitted(None)
     """The parameters to which a failed cycle goes back."""
+    served_metrics: Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)] = omitted(())
+    """Those metrics of the newest version that checks compare."""
 
     def is_last(self, job: Job) -> bool:
         """Whether no cycle may follow. Failed ones count only with ``epsilon``, whose total ``cycles_max`` limits."""
@@ -744,10 +753,11 @@ def begin_cycle(
     return _fenced(epoch, operation, apply)
 
 
-def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
+def end_cycle(job: Job, metrics: Metrics, unix_ms: int, epoch: int, operation: bytes) -> Change:
     """Turn the end of a standing job into a rest; only ``together`` with ``finish``.
 
     The job outlives a cycle that could not publish, unless it spends privacy budget and has never published.
+    ``metrics``: those of the cycle's model.
     """
 
     def apply(now: JobValue) -> JobValue:
@@ -758,6 +768,9 @@ def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
             answers = now.final.findings.answers if now.final else ""
             versions += (CycleVersion(now.cycle.number, now.round, now.exported, now.exported_bytes, at_ms, answers),)
         cycle = replace(now.cycle, ended_ms=unix_ms, versions=versions[-VERSIONS_KEPT:])
+        if now.exported is not None:
+            wanted = (*COMPARED_METRICS, job.best.removeprefix("-"))
+            cycle = replace(cycle, served_metrics=tuple(metric for metric in metrics if metric[0] in wanted))
         has_failed = bool(now.reason) and not now.is_held_back
         cycle = replace(cycle, failed=cycle.failed + has_failed, failed_in_row=0)
         if versions:

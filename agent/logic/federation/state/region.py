@@ -176,11 +176,7 @@ class RegionContext:
         """See ``JobContext``."""
         return self._around.is_metered(site)
 
-    def would_replace(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
-        """As for the whole job."""
-        return self._around.would_replace(self._whole)
-
-    def find_served(self, job: Job) -> ServedVersion:  # noqa: ARG002 - the protocol's shape
+    def find_served(self, job: Job) -> ServedVersion | None:  # noqa: ARG002 - the protocol's shape
         """As for the whole job."""
         return self._around.find_served(self._whole)
 

@@ -1,13 +1,14 @@
 """The site that holds a job's register decides what a caller abroad gets."""
 
 import struct
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 
 from agent.daemon.core.output_filtering import told_reply
-from agent.logic.federation.state.job_register_transitions import JobValue, decode, encode_value, evaluation
+from agent.logic.federation.state.job_register_transitions import Cycle, JobValue, decode, encode_value, evaluation
 from agent.wire import mesh_calls as calls
 from tests.unit.logic.federation.federated_site import job
 
@@ -15,7 +16,7 @@ HOLDER, NEIGHBOUR, ABROAD, UNKNOWN = (bytes([number]) * 32 for number in range(4
 ACCURACY, BLOB, BALLOT = 0.61873, bytes(32), calls.Ballot(1, b"")
 RESULT = evaluation(2, BLOB, (("accuracy", ACCURACY),))
 VALUE = JobValue("j", 1, HOLDER, 2, BLOB, BLOB, "failed", None, 0, f"only {ACCURACY}", (), best=RESULT, final=RESULT)
-PACKED = encode_value(VALUE)
+PACKED = encode_value(replace(VALUE, cycle=Cycle(served_metrics=RESULT.metrics)))
 READ = calls.ReadReply(BALLOT, PACKED, end=PACKED, committed=PACKED, copy=PACKED)
 
 

@@ -10,7 +10,7 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.state import events as job
-from agent.logic.federation.state.job_register_transitions import JobValue, evaluation, unbegun
+from agent.logic.federation.state.job_register_transitions import Cycle, CycleVersion, JobValue, evaluation, unbegun
 from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS
 from agent.logic.federation.state.tombstone import Tombstone, key_of
 from agent.logic.identity.trust_log_entries import SetGroup
@@ -391,23 +391,68 @@ def test_a_site_of_the_last_release_stays_out_of_a_job_with_large_parameters(mon
     assert hub.site.job_context.may_hold(machine.job, old.site.me) != is_large, "nor is it asked to aggregate"
 
 
+class Publishers:
+    """A site with three earlier jobs, of which two have published the model ``m``, and a new job for that model."""
+
+    def __init__(self) -> None:
+        self._world = World()
+        self._node = self._world.add()
+        self.context = self._node.site.job_context
+        self.new = replace(a_job("new"), publish="m", submitted_ms=9)
+        self.machines = {}
+        for number, name in ((2, "m"), (1, "m"), (3, "other")):
+            made = replace(a_job(f"j-{number}", self._node.site.me), publish=name, submitted_ms=number)
+            self.submit(made)
+            final, file = evaluation(1, b"p", (("accuracy", number / 10),)), Digest(bytes([number]) * 32)
+            value = replace(unbegun(made, self._node.site.me), state="finished", exported=file, final=final)
+            self.machines[made.id] = SimpleNamespace(job=made, value=value, cycle=value.cycle, is_unread=False)
+
+    def submit(self, body: object) -> None:
+        self.context.machines = {}
+        assert not any(self._world.submit(self._node, body))
+
+    def find_served(self) -> tuple[str | None, float | None]:
+        self.context.machines = self.machines
+        served = self.context.find_served(self.new)
+        return served.job and served.job.id, dict(served.metrics).get("accuracy")
+
+    def restart_without_state(self, job_id: str) -> None:
+        """Give the job the machine that a recovered site has before it has read anything."""
+        site_jobs = SiteJobs(self._node.site.me, 1, lambda: 1, self.context, Random(0), {}, "")
+        site_jobs.open(self.machines[job_id].job, 0.0)
+        self.machines[job_id] = site_jobs.machines[job_id]
+
+
 def test_the_served_version_is_the_newest_of_its_name_that_is_not_retired() -> None:
-    world = World()
-    one = world.add()
-    context, new = one.site.job_context, replace(a_job("new"), publish="m")
+    site = Publishers()
+    assert site.context.find_served(replace(site.new, publish="first")) is None
+    site.submit(model(name="unrelated"))
+    assert site.find_served() == ("j-2", 0.2)
+    site.submit(replace(model("j-2"), manifest=Digest(bytes([2]) * 32), is_retired=True))
+    assert site.find_served() == ("j-1", 0.1)
+    site.submit(model("pushed"))
+    assert site.find_served() == (None, None)
 
-    def finished(number: int, name: str) -> SimpleNamespace:
-        made = replace(a_job(f"j-{number}"), publish=name, submitted_ms=number)
-        final, file = evaluation(1, b"p", (("accuracy", number / 10),)), Digest(bytes([number]) * 32)
-        return SimpleNamespace(job=made, value=replace(unbegun(made, one.site.me), exported=file, final=final))
 
-    def find_served_after(*versions: object) -> object:
-        context.machines = {}
-        assert not any(world.submit(one, *versions))
-        context.machines = dict(enumerate([finished(2, "m"), finished(1, "m"), finished(3, "other")]))
-        result = context.find_served(new).result
-        return result and result.accuracy
+def test_a_job_that_a_recovered_site_has_not_read_may_have_made_the_served_version() -> None:
+    site = Publishers()
+    site.restart_without_state("j-2")
+    assert site.find_served() == ("j-2", None)
+    assert site.context.find_served(site.new).is_unread
 
-    assert find_served_after(model(name="unrelated")) == 0.2
-    assert find_served_after(replace(model("j-2"), manifest=Digest(bytes([2]) * 32), is_retired=True)) == 0.1
-    assert find_served_after(model("pushed")) is None
+
+@pytest.mark.parametrize(("model_bytes", "wanted"), [(9, ("j-2", None)), (0, ("j-1", 0.1))])
+def test_a_job_with_a_tombstone_may_have_made_the_served_version(model_bytes, wanted) -> None:
+    site = Publishers()
+    del site.machines["j-2"]
+    site.context.tombstone = {"j-2": Tombstone("finished", 1, Digest(b"m" * 32), model_bytes)}.get
+    assert site.find_served() == wanted
+
+
+def test_a_standing_job_tells_the_metrics_of_its_version_during_a_later_cycle() -> None:
+    site = Publishers()
+    standing = site.machines["j-1"]
+    version = CycleVersion(1, 1, standing.value.exported, 9, published_ms=5)
+    standing.cycle = Cycle(2, 1, versions=(version,), served_metrics=(("accuracy", 0.7),))
+    standing.value = replace(standing.value, state="running", round=2, final=None, cycle=standing.cycle)
+    assert site.find_served() == ("j-1", 0.7)

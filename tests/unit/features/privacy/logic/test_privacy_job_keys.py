@@ -100,3 +100,13 @@ def test_what_cannot_work_or_would_protect_nothing_is_refused_with_the_reason(ke
     with pytest.raises(UsageError) as caught:
         job_of(**keys)
     assert said in str(caught.value)
+
+
+def test_a_standing_job_with_secure_sums_publishes_a_round_that_the_sites_have_measured() -> None:
+    keys = {"repeat": {}, "publish": "m", "privacy": {"secure_sum": True}}
+    assert job_of(**keys, rounds=5).patience == 5
+    assert job_of(**keys, rounds=5, patience=2).patience == 2
+    assert not job_of(**keys | {"privacy": {}}, rounds=5).patience
+    assert not job_of(**keys, rounds=1, publish_if_worse=True).patience
+    with pytest.raises(UsageError, match="only a second round measures"):
+        job_of(**keys, rounds=1)

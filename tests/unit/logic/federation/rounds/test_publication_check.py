@@ -24,7 +24,6 @@ from agent.logic.federation.rounds.publication_check import (
 )
 from agent.logic.federation.state.job_register_transitions import (
     NO_CYCLE,
-    Findings,
     ModelCheck,
     ServedVersion,
     evaluation,
@@ -50,7 +49,8 @@ def of(holdout=500, **metrics):
     [
         (JOB, of(accuracy=0.9), of(accuracy=0.8), "failed"),
         (JOB, of(accuracy=0.9), of(accuracy=0.88), "passed"),
-        (JOB, of(10, accuracy=0.9), of(10, accuracy=0.7), "not_measured"),
+        (JOB, of(10, accuracy=0.9), of(10, accuracy=0.7), "failed"),
+        (JOB, of(10, accuracy=0.85), of(10, accuracy=0.8), "not_measured"),
         (JOB, of(accuracy=0.9), (), "not_measured"),
         (JOB, of(mse=2.0), of(mse=3.0), "failed"),
         (JOB, of(mse=2.0), of(mse=2.1), "passed"),
@@ -69,7 +69,7 @@ def of(holdout=500, **metrics):
             replace(PRIVATE, rounds=2),
             of(300, accuracy=0.8867, auc=0.967, f1=0.39, sites=1),
             of(300, accuracy=0.9267, auc=0.5926, f1=0.3125, sites=1),
-            "not_measured",
+            "failed",
         ),
         (
             JOB,
@@ -77,12 +77,12 @@ def of(holdout=500, **metrics):
             of(200, accuracy=0.97, auc=0.6, chance=0.97),
             "not_measured",
         ),
-        (JOB, of(25, mse=2.0), of(25, mse=3.4), "not_measured"),
-        (PRIVATE, of(60, accuracy=0.9), of(60, accuracy=0.6), "not_measured"),
+        (JOB, of(25, mse=2.0), of(25, mse=3.4), "failed"),
+        (PRIVATE, of(60, accuracy=0.9), of(60, accuracy=0.6), "failed"),
         (PRIVATE, of(accuracy=0.9), of(accuracy=0.6), "failed"),
     ],
 )
-def test_only_a_clear_loss_fails(job, start, result, wanted):
+def test_only_a_clear_or_far_loss_fails(job, start, result, wanted):
     assert compare(job, start, result, PrivacyProtections().metrics_noise(job)).result == wanted
 
 
@@ -160,7 +160,7 @@ def test_a_model_that_fails_the_check_of_learning_is_held_back(job, result, is_h
 
 
 def served(metrics, **keys):
-    return ServedVersion(replace(JOB, id="risk-00000000", **keys), evaluation(5, b"p", metrics))
+    return ServedVersion(replace(JOB, id="risk-00000000", **keys), metrics)
 
 
 @pytest.mark.parametrize(
@@ -188,11 +188,27 @@ def test_a_model_is_compared_with_the_served_version_where_their_metrics_mean_th
     assert ("worse than the served" in explain_hold(JOB, None, is_noise=False, served=check)) == (wanted == "failed")
 
 
+@pytest.mark.parametrize(
+    ("version", "result", "is_held"),
+    [
+        (served(()), of(accuracy=0.9), True),
+        (served(()), (), False),
+        (served((), dataset="other"), of(accuracy=0.9), False),
+        (replace(served(()), is_compared_by_rollout=True), of(accuracy=0.9), False),
+        (ServedVersion(), of(accuracy=0.9), False),
+    ],
+)
+def test_a_model_is_held_back_if_only_the_served_versions_metrics_are_missing(version, result, is_held):
+    check = check_served(JOB, version, result, 0.0)
+    assert check.result == "not_measured"
+    assert ("lacks the metrics" in explain_hold(JOB, None, is_noise=False, served=check)) == is_held
+
+
 def test_a_model_that_refuses_rows_replaces_only_one_that_does_so_too():
-    refusing = replace(evaluation(5, b"p", of()), findings=Findings(rows=SOME_HELD_OUT))
+    assert refuses_more_rows(SOME_HELD_OUT, None)
     assert refuses_more_rows(SOME_HELD_OUT, ServedVersion())
     assert refuses_more_rows(SOME_HELD_OUT, served(of()))
-    assert not refuses_more_rows(SOME_HELD_OUT, ServedVersion(JOB, refusing))
+    assert not refuses_more_rows(SOME_HELD_OUT, ServedVersion(JOB, rows=SOME_HELD_OUT))
     assert not refuses_more_rows(HELD_OUT, served(of()))
     assert "no prediction" in explain_hold(JOB, None, is_noise=False, loses_rows=True)
 
@@ -246,7 +262,7 @@ def evaluate_noisily(rng, *, is_constant):
     return combine_metrics([(1800, dict(reply.metrics), False)], metrics_from(reply.counts)).metrics
 
 
-def test_noise_hides_few_constant_models_and_spoils_no_good_one():
+def test_noise_hides_no_constant_model_and_holds_back_few_good_ones():
     rng = Random(0)
     holds = {True: 0, False: 0}
     for is_constant in [True, False] * 200:
@@ -255,8 +271,8 @@ def test_noise_hides_few_constant_models_and_spoils_no_good_one():
             compare(PRIVATE, start, evaluate_noisily(rng, is_constant=is_constant), metrics_noise(PRIVATE)).result
             == "failed"
         )
-    assert holds[True] >= 100
-    assert holds[False] == 0
+    assert holds[True] == 200
+    assert holds[False] <= 30
 
 
 def test_a_language_model_without_a_token_or_a_loss_is_held_back():

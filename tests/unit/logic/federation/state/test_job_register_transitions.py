@@ -7,8 +7,12 @@ from agent.foundation.errors import Malformed
 from agent.logic.election.committee_reconfiguration import CommitteeRoster
 from agent.logic.election.proposer import Refusal
 from agent.logic.federation.state.job_register_transitions import (
+    COMPARED_METRICS,
     OPERATIONS_KEPT,
+    VERSIONS_KEPT,
     Change,
+    Cycle,
+    CycleVersion,
     Evaluation,
     JobValue,
     ModelCheck,
@@ -213,6 +217,12 @@ def test_two_rounds_with_as_many_metrics_as_may_be_fit_into_a_register() -> None
         roster=CommitteeRoster(2**60, (ME,) * 5, (ANNA,) * 5),
         totals=WorkTotals(2**60, 2**60, 2**60, 1.5),
         extension=JobLength(10_000, 1000),
+        cycle=Cycle(
+            *(10_000, 10_000, 2**42),
+            (CycleVersion(10_000, 10_000, four, 2**40, 2**42, "predict"),) * VERSIONS_KEPT,
+            *(10_000, 10_000, four),
+            served_metrics=tuple((name, 0.1) for name in (*COMPARED_METRICS, names[0])),
+        ),
     )
     for figures in (metrics, tuple((name.replace("1", "\N{KANGXI RADICAL ONE}"), 0.1) for name, _ in metrics)):
         judged = evaluation(9, four, (*figures, ("sites", 4.0)))
