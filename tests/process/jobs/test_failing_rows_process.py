@@ -86,7 +86,7 @@ def test_a_model_that_takes_only_tensors_or_is_constant_does_not_replace_a_worki
     def train(inputs, more=""):
         load = f'def load(table): return {inputs}[:, None] / 3000, (table["age"] > 1500).long()\n'
         (hub.folder / "risk.py").write_text(CODE + load + more)
-        job = submit(hub, 'rounds = 1\npublish = "old"\n')
+        job = submit(hub, 'rounds = 1\nepochs = 30\nlearning_rate = 1.0\npublish = "old"\n')
         wait_for(lambda: hospital.cli("code", "approve", job["code"], ok=False).stdout, 120, "the approval", sites)
         return wait_for_end(sites, job)
 
