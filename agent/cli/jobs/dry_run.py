@@ -23,7 +23,7 @@ from agent.cli.jobs.checks_without_data import LOGS, check_without_data
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.code_recipes import find_code_recipe, lost_classes, with_recipe_name
 from agent.cli.jobs.dry_run_dataset import DryRunDataset
-from agent.cli.jobs.dry_run_simulation import TRIAL_LIMITS, DryRunRound, JobDryRun, SiteFailed
+from agent.cli.jobs.dry_run_simulation import NO_DIGEST, TRIAL_LIMITS, DryRunRound, JobDryRun, SiteFailed
 from agent.cli.jobs.fine_tuned_folder import NO_ROOM_TO_MERGE, has_only_adapter, unpack_folder
 from agent.cli.jobs.job_residency import settle_residency
 from agent.cli.jobs.metrics_formatting import listed, note_on, number
@@ -47,6 +47,7 @@ from agent.drivers.system.extras import require
 from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.training.job_files import parse_job_file
+from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
 from agent.foundation.ids import JobId
 from agent.foundation.toml_reading import parse_toml
@@ -56,8 +57,14 @@ from agent.logic.bundles.missing_packages import lacking
 from agent.logic.bundles.notation import parse_notation
 from agent.logic.datasets.index import DatasetIndex
 from agent.logic.federation.job_spec import JobSpec
-from agent.logic.federation.rounds.publication_check import explain_untrained
-from agent.logic.federation.state.job_register_transitions import blob_digest
+from agent.logic.federation.rounds.publication_check import (
+    ONLY_GUESSES,
+    REFUSES_ROWS,
+    check_learning,
+    explain_untrained,
+    refuses_more_rows,
+)
+from agent.logic.federation.state.job_register_transitions import Evaluation, blob_digest, evaluation
 from agent.logic.federation.state.metric_averaging import measured
 from agent.logic.training.code_report_filter import MAYBE_FITTED_TO_BATCH
 from agent.logic.training.shard_selection import shared_data_of, validation_positions
@@ -110,6 +117,8 @@ class _Results:
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     cost: NoiseReport | None = None
+    served_rows: str = ""
+    """As ``Findings.rows``."""
 
 
 def try_job(args: argparse.Namespace) -> int:
@@ -251,6 +260,7 @@ async def _try(
             if not job.evaluate_only:
                 if job.publish or not trial.kind:
                     await _export(trial, results, publish=job.publish, as_json=args.json)
+                results.warnings += _foresee_hold(job, results, trial.best)
                 if args.out is not None or (trial.kind and not job.publish):
                     await _export_folder(trial)
             if args.out is not None and trial.files:
@@ -309,6 +319,19 @@ def _check_work(trial: JobDryRun, results: _Results, job: Job, *, is_shortened: 
         results.problems.append(f"the result is of no use: {why}; check the data, and what is held out")
     if job.passes and not (trial.is_complete or is_shortened) and last.round == job.rounds:
         results.warnings.append(ended_before_epochs(job.rounds, last.totals.passes, job.passes))
+
+
+def _foresee_hold(job: Job, results: _Results, best: Evaluation | None) -> list[str]:
+    """Name the checks that the trial's model fails. The real job has other rows, so that is no certain problem."""
+    if not job.publish or job.publish_if_worse:
+        return []
+    last = results.rounds[-1]
+    result = best if job.patience and best is not None else evaluation(last.round, NO_DIGEST, last.metrics)
+    learning = check_learning(job, result, 0.0)
+    causes = [f"{ONLY_GUESSES}: {learning.reason}"] if learning.result == CheckResult.FAILED else []
+    if refuses_more_rows(results.served_rows, None):
+        causes.append(REFUSES_ROWS)
+    return [f"a cluster would hold back a model like this one, because {why}" for why in causes]
 
 
 def _describe_sites(job: Job, samples: list[int], index: DatasetIndex | None) -> list[str]:
@@ -410,6 +433,7 @@ async def _export(trial: JobDryRun, results: _Results, *, publish: str, as_json:
             print(model_use(names))
         if results.replaced.contract and not differences:
             print(results.replaced.kept(names), *results.replaced.choices(names), sep="\n")
+    results.served_rows = made.rows
     if trial.is_refuted:
         results.warnings.append(REFUTED)
     if not as_json:

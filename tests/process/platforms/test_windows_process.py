@@ -180,7 +180,7 @@ def test_a_job_is_submitted_watched_and_fetched(laptop):
 
 def test_the_client_submits_own_code_that_it_cannot_try(laptop, site):
     job = 'name = "own"\ncode = "own.py"\ndataset = "points"\nrounds = 1\nsites_min = 1\npublish = "own"\n'
-    (laptop.home / "own.toml").write_text(job)
+    (laptop.home / "own.toml").write_text(f"{job}epochs = 50\nlearning_rate = 1.0\n")
     (laptop.home / "own.py").write_text(CODE, newline="\r\n")
     refusal, *_, identifier = laptop.python("-c", JOB_BY_CLIENT).stdout.splitlines()
     assert refusal == "this command needs Linux"
