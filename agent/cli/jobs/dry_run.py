@@ -37,7 +37,8 @@ from agent.cli.jobs.submit import FILE_BYTES_MAX
 from agent.cli.jobs.train_signature import takes_run
 from agent.cli.jobs.training_formatting import ended_before_epochs
 from agent.cli.shared.client import AdminClient
-from agent.cli.shared.config_lookup import DEFAULT_SOCKET, admin_client
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.context_choice import DEFAULT_SOCKET
 from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.result_folder import ABOUT, FINE_TUNED
