@@ -23,8 +23,8 @@ from agent.wire.gateway_control_messages import model_key
 COPYING_S: Final = 600.0
 """Each push begins with a single copy. A second one that is on its way is worth an alert only after this time."""
 REMEDY: Final = (
-    "start or add a site that the model's residency allows, with room on its disk and a link that is not metered;"
-    " until then, keep the file that you have pushed"
+    "start or add a site in a jurisdiction where the model is served, with room on its disk and a link that is not"
+    " metered, or deploy it to a second site; until then, keep the file that you have pushed"
 )
 
 
@@ -59,7 +59,7 @@ def _describe(site: Site, key: bytes, shortage: Shortage) -> str:
         asked, refusal = next(iter(shortage.refusals.items()))
         reason = f"{name_of(site, asked)} takes none: {refusal}"
     else:
-        reason = "the other sites are off, metered, outside its residency or of an older release"
+        reason = "the other sites are off, metered, in other jurisdictions or of an older release"
     return f"{name_of(site, holders[0])} has the last copy of {model} ({reason})"
 
 

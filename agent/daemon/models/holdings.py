@@ -44,7 +44,7 @@ class ModelHoldings:
         return {version.name for version in versions if change.affects(version.name)}
 
     async def _only_served(self, target: SiteId, change: Change) -> list[str]:
-        unserved = self._not_served_elsewhere(target)
+        unserved = list_not_served_elsewhere(self._site, target)
         ready = ready_at(self._site, target, unserved)
         lost = _named(version for version in ready if not self._would_load_elsewhere(version, target))
         offered = _named(model.version for model in self._site.placement.offered.values())
@@ -73,28 +73,16 @@ class ModelHoldings:
         if needs_software or offered.deployment.asks_for_hardware:
             return False  # only each site knows whether it has these, or has approved the code
         key = model_key(version.name, version.version)
-        records = [site.swim.record, *(member.record for member in self._living(target) if key not in member.refused)]
+        living = _list_living(site, target)
+        records = [site.swim.record, *(member.record for member in living if key not in member.refused)]
         able = {record.site for record in records if not record.is_metered} - {target}
         return not able.isdisjoint(site.placement.list_hosts(version.name))
-
-    def _living(self, target: SiteId) -> list[Member]:
-        members = self._site.swim.members().values()
-        return [member for member in members if member.state == "alive" and member.site != target]
-
-    def _not_served_elsewhere(self, target: SiteId) -> list[ModelVersion]:
-        site = self._site
-        records = [site.swim.record, *(member.record for member in self._living(target))]
-        # A drained site answers no other site.
-        running = {record.site for record in records if record.status == "alive"} - {target}
-        elsewhere = frozenset[bytes]().union(*(_ready_keys(site, other) for other in running))
-        versions = (version for version in site.versions.all_versions().values() if not version.is_retired)
-        return [version for version in versions if model_key(version.name, version.version) not in elsewhere]
 
     async def _only_copies(self, target: SiteId, _: Change) -> list[str]:
         """The versions whose files no other site has, unless ``target`` says that it lacks them too."""
         site = self._site
-        versions = self._not_served_elsewhere(target)
-        living = self._living(target)
+        versions = list_not_served_elsewhere(site, target)
+        living = _list_living(site, target)
         member = site.swim.members().get(target)
         if target != site.me and member is None:
             versions = [version for version in versions if version.origin == target]
@@ -110,6 +98,21 @@ class ModelHoldings:
         kept = kept.union(*filter(None, held.values()))
         missing = ((version, set(version.blobs) - kept) for version in versions)
         return _named(version for version, lacking in missing if lacking and (there is None or lacking & there))
+
+
+def _list_living(site: Site, target: SiteId) -> list[Member]:
+    members = site.swim.members().values()
+    return [member for member in members if member.state == "alive" and member.site != target]
+
+
+def list_not_served_elsewhere(site: Site, target: SiteId) -> list[ModelVersion]:
+    """Return the versions that are not retired, and that no running site but ``target`` serves."""
+    records = [site.swim.record, *(member.record for member in _list_living(site, target))]
+    # A drained site answers no other site.
+    running = {record.site for record in records if record.status == "alive"} - {target}
+    elsewhere = frozenset[bytes]().union(*(_ready_keys(site, other) for other in running))
+    versions = (version for version in site.versions.all_versions().values() if not version.is_retired)
+    return [version for version in versions if model_key(version.name, version.version) not in elsewhere]
 
 
 async def ask_which_held(mesh: MeshClient, member: Member, blobs: Sequence[Digest]) -> set[Digest] | None:

@@ -3,7 +3,7 @@
 import json
 import shutil
 import time
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from daemon_cluster import Daemon, found, running, scratch, token_for, wait_for
 from laptop import invited
+from serving_site import times_model
 
 from agent.drivers.system import keystore
 from agent.drivers.system.age_keys import BackupKey
@@ -49,8 +50,8 @@ class Fleet:
         wait_for(lambda: not site.get("/1/status")["witnesses"]["is_waiting"], 90, "heard its witnesses", sites)
 
 
-@pytest.fixture(scope="module")
-def fleet():
+@contextmanager
+def started_fleet(shop_jurisdiction):
     with scratch() as folder:
         hub, shop = found(folder, "hub"), Daemon(folder, "shop")
         shutil.move(hub.identity_dir / "operator", folder / "safe")
@@ -60,12 +61,18 @@ def fleet():
         shop.configure(f"{settings}[network]\ninbound = false\n", TOKENS)
         with running(hub, shop):
             hub.start().wait_ready()
-            shop.cli("join", token_for(hub, "shop"))
+            shop.cli("join", token_for(hub, "shop", shop_jurisdiction))
             fleet = Fleet(hub, shop, folder / "safe")
             fleet.start(shop)
             yield fleet
             for site in (hub, shop):
                 assert "Traceback" not in site.log(), site.log()
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    with started_fleet("DE") as fleet:
+        yield fleet
 
 
 def recover(site, *options):
@@ -331,3 +338,43 @@ def test_a_single_site_comes_back_with_its_settings_from_a_backup_made_by_hand()
         wait_for(lambda: is_accepted(site, token), 30, "the token works", [site])
         assert not any("double" in line for line in report["lost"])
         assert ["model double:1" in str(row["names"]) for row in site.get("/1/blobs")["blobs"]] == [True]
+
+
+@pytest.mark.parametrize("shop_jurisdiction", ["DE", "FR"])
+def test_no_model_is_lost_when_both_sites_are_recovered_in_turn(shop_jurisdiction):
+    with started_fleet(shop_jurisdiction) as fleet:
+        hub, shop = sites = fleet.hub, fleet.shop
+
+        def list_ready(site):
+            return [row["version"] for row in site.get("/1/status")["models"] if row["state"] == "ready"]
+
+        # Version 1 is no longer in use. Version 2 stays at the shop when only the hub serves it.
+        for version in "12":
+            hub.cli("model", "push", str(times_model(hub.folder, int(version))), "--name", "m", "--version", version)
+            wait_for(lambda version=version: version in list_ready(shop), 60, "the shop serves it", sites)
+        (catalog := hub.folder / "catalog.toml").write_text('[deployment.m]\nversion = "2"\nsites = ["hub"]\n')
+        hub.cli("apply", str(catalog), "--yes")
+        files = [row["digest"] for row in hub.json("model", "list")["models"]]
+
+        def has_files(site):
+            return [(site.state_dir / "blobs/data" / digest).exists() for digest in files]
+
+        wait_for(lambda: (list_ready(hub), list_ready(shop)) == (["2"], []), 90, "only the hub serves", sites)
+        assert has_files(hub) == has_files(shop) == [True, True]
+        shop.cli("backups", "now")
+        # A second loss may come before the hub has noticed the first, so its later backups must not be needed.
+        backup = hub.json("backups", "now")["id"]
+        hub.cli("backups", "fetch", backup, str(fleet.safe / "hub.backup"))
+        is_restored = shop_jurisdiction == "DE"
+        assert hub.get("/1/backups/files")["titles"] == ["model m:1"] + ["model m:2"] * (not is_restored)
+
+        lose_disk(shop)
+        recover(shop, fleet.token(), *fleet.backup_key)
+        fleet.start(shop)
+        wait_for(lambda: has_files(shop) == [False, is_restored], 60, "a spare copy only in the same country", sites)
+        lose_disk(hub)
+        recover(hub, "--name", "hub", "--from", str(fleet.safe / "hub.backup"), *fleet.root_key, *fleet.backup_key)
+        fleet.start(hub)
+
+        wait_for(lambda: list_ready(hub) == ["2"], 60, "the hub serves again", sites)
+        assert has_files(hub) == [True, True]

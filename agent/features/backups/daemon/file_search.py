@@ -1,4 +1,8 @@
-"""Finds the blobs that belong into a backup: the results of jobs, and whatever no other running site has."""
+"""Finds the blobs that belong into a backup: the results of jobs, and whatever no other site is sure to have.
+
+A copy elsewhere counts only if its site would get it back after a recovery. Otherwise two sites could each count on the
+other, and recovering both in turn would lose the files.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -6,15 +10,19 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from agent.config.holding_kinds import ONLY_COPIES, ONLY_DATASET_COPIES, HoldingKind
+from agent.config.holding_kinds import ONLY_DATASET_COPIES
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
-from agent.daemon.models.holdings import ASKED_MAX, ask_which_held
+from agent.daemon.core.site_names import name_of
+from agent.daemon.models.holdings import ASKED_MAX, ask_which_held, list_not_served_elsewhere
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.features.backups.logic.file_selection import FileGroup
 from agent.foundation.errors import Busy, NotFound
-from agent.foundation.ids import Digest
+from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.site.site import Site
+from agent.wire.catalog_documents import ModelVersion
+from agent.wire.gateway_control_messages import model_key
 
 
 class _Files(NamedTuple):
@@ -34,31 +42,54 @@ async def list_file_groups(core: Core) -> list[FileGroup]:
 def observe_files(core: Core) -> object:
     """Return a value that changes when this site may have got an only copy. It asks no other site."""
     site = core.site
-    versions = site.versions.all_versions().items()
-    held = {key: (version.manifest, version.residency) for key, version in versions if version.manifest in site.held}
     ended = {job for job, machine in site.site_jobs.machines.items() if machine.is_over}
-    return held, ended, site.site_blobs.dataset_claims
+    return _list_held_versions(site), ended, site.site_blobs.dataset_claims
 
 
-async def _name_only_copies(core: Core, kind: HoldingKind) -> set[str]:
-    found = await core.holdings.find(kind, core.site.me, Change("backup"))
-    names = [name for name in found if isinstance(name, str)]
-    if len(names) < len(found):
-        raise Busy(f"the site cannot tell yet whether it has {kind.title}", mend="try again")
-    return {*names}
+def _list_held_versions(site: Site) -> list[ModelVersion]:
+    """Leave out those that another site serves, because it fetches them again."""
+    return [version for version in list_not_served_elsewhere(site, site.me) if not site.held.isdisjoint(version.blobs)]
 
 
 async def _list_models(core: Core) -> list[_Files]:
-    names = await _name_only_copies(core, ONLY_COPIES)
-    return [
-        _Files(f"model {name}:{number}", version.residency, version.blobs)
-        for (name, number), version in core.site.versions.all_versions().items()
-        if f"{name}:{number}" in names
-    ]
+    site = core.site
+    versions, in_use = _list_held_versions(site), site.versions.in_use()
+    held = await _ask_for_models(core, versions)
+    found = []
+    for version in versions:
+        files = _Files(f"model {version.name}:{version.version}", version.residency, version.blobs)
+        own = site.held.intersection(version.blobs)
+        holders = {other for other, digests in held.items() if own <= digests}
+        if not holders:
+            found.append(files)
+        elif model_key(version.name, version.version) in in_use:
+            if holders.isdisjoint(site.site_blobs.file_places.list_keepers(version)):
+                found.append(files)
+        elif _choose_holder(site, version, {site.me, *holders}) == site.me:
+            found.append(files._replace(is_only_copy=False))
+    return found
+
+
+def _choose_holder(site: Site, version: ModelVersion, holders: Iterable[SiteId]) -> SiteId:
+    """No site fetches a version again that is not in use. One backs it up, as a whole fleet may still have it."""
+    return min(holders, key=lambda holder: (holder != version.origin, name_of(site, holder)))
+
+
+async def _ask_for_models(core: Core, versions: Sequence[ModelVersion]) -> dict[SiteId, set[Digest]]:
+    site, repair = core.site, core.site.site_blobs.copy_repair
+    likely = {version.origin for version in versions}
+    likely.update(*(repair.list_holders(model_key(version.name, version.version)) for version in versions))
+    living = (member for member in site.swim.members().values() if member.state == "alive")
+    asked = sorted(living, key=lambda member: member.site not in likely)[:ASKED_MAX]
+    digests = sorted({digest for version in versions for digest in version.blobs})
+    answers = await asyncio.gather(*(ask_which_held(core.mesh, member, digests) for member in asked))
+    return {member.site: found for member, found in zip(asked, answers, strict=True) if found}
 
 
 async def _list_datasets(core: Core) -> list[_Files]:
-    titles = await _name_only_copies(core, ONLY_DATASET_COPIES)
+    titles = {*await core.holdings.find(ONLY_DATASET_COPIES, core.site.me, Change("backup"))}
+    if not all(isinstance(title, str) for title in titles):
+        raise Busy(f"the site cannot tell yet whether it has {ONLY_DATASET_COPIES.title}", mend="try again")
     shards = defaultdict[tuple[str, tuple[str, ...]], list[Digest]](list)
     for digest, claim in (core.site.site_blobs.dataset_claims or {}).items():
         if claim.owner in titles and claim.residency is not None:

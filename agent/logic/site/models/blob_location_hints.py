@@ -33,7 +33,7 @@ class BlobLocationHints:
 
         ``is_alone``: this site does not take its place in that order.
         """
-        job = self._publisher(version)
+        job = self.find_publisher(version)
         origins = (*_named(version.origin), *(() if job is None else self._keepers(job)))
         wanting = [] if is_alone else self._wanting(version, job)
         if wanting and version.kind.is_adapter:  # a site without the base would be waited for in vain
@@ -79,7 +79,7 @@ class BlobLocationHints:
         planned = waves(deployment.rollout, f"{version.name}:{version.version}", fetchers)
         return count_begun(planned, self._swim.record.site)
 
-    def _publisher(self, version: ModelVersion) -> Job | None:
+    def find_publisher(self, version: ModelVersion) -> Job | None:
         """The job that has published a version, if one has."""
         jobs = (job for job in self._catalog.of_kind(Job) if job.publish == version.name)
         named = ((job, name) for job in jobs for name in version_names(job, self._site_jobs))

@@ -174,7 +174,7 @@ class CopyRepair:
         if self._held.issuperset(version.blobs):
             self.confirmed_to(sender, version.blobs, now)
             return SpareTaken(is_complete=True)
-        if not self.places.may_keep_here(version) or self._transfers.text:
+        if not self.places.may_keep_here(version, sender) or self._transfers.text:
             return Declined("its jurisdiction or its metered link rules that out")
         return self._spares.take(key, sender, now)
 

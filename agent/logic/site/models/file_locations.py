@@ -1,9 +1,9 @@
 """Which sites are likely to have the files of a model version, and which may keep a spare copy."""
 
-from collections.abc import Iterator
-from functools import cache, partial
+from collections.abc import Container, Iterator
 from typing import Final
 
+from agent.foundation.countries import folded
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.deployment_site_matching import SiteProperties, place_of, selects
 from agent.logic.catalog.replica_placement import score
@@ -15,7 +15,8 @@ from agent.logic.site.models.blob_location_hints import BlobLocationHints
 from agent.logic.site.models.trained_versions import DeployedCatalog
 from agent.logic.site.models.version_selection import ModelVersions
 from agent.wire.capability_levels import Capability, supports
-from agent.wire.catalog_documents import ModelVersion
+from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import SiteRecord
 from agent.wire.residency_matching import is_within
 
@@ -93,9 +94,10 @@ class FileLocations:
 
         return [record.site for record, _ in sorted(self._keepers(version), key=rank)]
 
-    def may_keep_here(self, version: ModelVersion) -> bool:
-        """Whether this site is among ``list_keepers``."""
-        return _takes_spares(self._swim.record) and self._allows(version, self._own_place.jurisdiction)
+    def may_keep_here(self, version: ModelVersion, holder: SiteId) -> bool:
+        """Whether this site is among ``list_keepers`` at a site that has the files."""
+        here = folded(self._own_place.jurisdiction)
+        return _takes_spares(self._swim.record) and here in self._list_jurisdictions(version, holder)
 
     def find_left_to_this_site(self, versions: dict[bytes, ModelVersion]) -> Iterator[bytes]:
         """Yield the keys of the versions that an older site has, and that this site looks after in its place."""
@@ -105,23 +107,59 @@ class FileLocations:
         me = self._swim.record.site
         for key, version in versions.items():
             is_at_older_site = key in served or version.origin in older
-            may_keep = is_at_older_site and self.may_keep_here(version)
+            may_keep = is_at_older_site and self.may_keep_here(version, SiteId(version.origin))
             if may_keep and all(me <= record.site for record, _ in self._keepers(version)):
                 yield key
 
     def _keepers(self, version: ModelVersion) -> Iterator[tuple[SiteRecord, SiteProperties]]:
-        if self.may_keep_here(version):
+        me = self._swim.record.site
+        if self.may_keep_here(version, me):
             yield self._swim.record, self._own_place
-        allows = cache(partial(self._allows, version))
+        allowed = set(self._list_jurisdictions(version, me))
         for site, candidate in self._versions.shortlists.candidates().items():
-            record = self.living_record(site)
-            if record and is_reachable(record) and _takes_spares(record) and allows(candidate.place.jurisdiction):
+            record, is_allowed = self.living_record(site), folded(candidate.place.jurisdiction) in allowed
+            if record and is_reachable(record) and _takes_spares(record) and is_allowed:
                 yield record, candidate.place
 
-    def _allows(self, version: ModelVersion, jurisdiction: str) -> bool:
-        deployment = self._deployed.deployment(version.name)
-        labels = version.residency, deployment.jurisdictions if deployment else ()
-        return all(is_within(jurisdiction, label, self._identities.groups) for label in labels)
+    def _list_jurisdictions(self, version: ModelVersion, holder: SiteId) -> Iterator[str]:
+        """Yield those of the sites that are chosen to serve the version, so that a copy reaches no further country.
+
+        Without such a site, as when the only one is gone for good, a copy stays in the country of its ``holder``.
+        """
+        groups, deployments = self._identities.groups, self._list_deployments(version)
+        key, is_served = model_key(version.name, version.version), False
+        for place, ready in self._list_sites():
+            selections = (selects(deployment, (), place, groups) for deployment in deployments)
+            is_chosen = all(selections) if deployments else key in ready
+            if is_chosen and is_within(place.jurisdiction, version.residency, groups):
+                is_served = True
+                yield folded(place.jurisdiction)
+        if not is_served and (jurisdiction := self._find_jurisdiction(holder)) is not None:
+            labels = version.residency, *(deployment.jurisdictions for deployment in deployments)
+            if all(is_within(jurisdiction, label, groups) for label in labels):
+                yield folded(jurisdiction)
+
+    def _find_jurisdiction(self, site: SiteId) -> str | None:
+        if site == self._swim.record.site:
+            return self._own_place.jurisdiction
+        identity = self._identities.get(site)
+        return None if identity is None else identity.claims.jurisdiction
+
+    def _list_deployments(self, version: ModelVersion) -> list[Deployment]:
+        """Return all that have to select a site; none if only operators have loaded the version."""
+        own = self._deployed.deployment(version.name)
+        if own is None and (job := self._leads.find_publisher(version)):
+            own = Deployment(version.name, version.version, job.deploy_sites)
+        needed = [own, self._deployed.deployment(version.base_name)] if version.base else [own]
+        active = [deployment for deployment in needed if deployment is not None and deployment.is_active]
+        return active if len(active) == len(needed) else []
+
+    def _list_sites(self) -> Iterator[tuple[SiteProperties, Container[bytes]]]:
+        """Yield each with the versions that it serves. Sites that are off count: a spare copy is made for that case."""
+        yield self._own_place, {served.key for served in self._swim.record.serving}
+        for site, member in self._swim.members().items():
+            if (identity := self._identities.get(site)) is not None and not self._identities.is_gone(site):
+                yield place_of(identity.claims), member.ready
 
 
 def _takes_spares(record: SiteRecord) -> bool:

@@ -49,10 +49,14 @@ class SpareFiles:
         self._failed_at = -math.inf
         self._displaced_at = -math.inf
 
-    def follow(self, in_use: Mapping[bytes, ModelVersion], may_keep: Callable[[ModelVersion], bool]) -> None:
+    def follow(self, in_use: Mapping[bytes, ModelVersion], may_keep: Callable[[ModelVersion, SiteId], bool]) -> None:
         """Give up the copies that are no longer needed or allowed. A file that this site serves is no spare one."""
         self._in_use = in_use
-        self._taken = {key: taken for key, taken in self._taken.items() if key in in_use and may_keep(in_use[key])}
+        self._taken = {
+            key: (version, sender)
+            for key, (version, sender) in self._taken.items()
+            if key in in_use and may_keep(in_use[key], sender)
+        }
         self._failures = {key: reason for key, reason in self._failures.items() if key in in_use}
         self.fetch_next()
         if self.digests:

@@ -103,7 +103,7 @@ def test_a_single_site_has_no_finding(world):
     assert not list(check_copies(node.site, world.now))
 
 
-@pytest.mark.parametrize(("residency", "jurisdictions"), [(("DE",), ()), ((), ("DE",))])
+@pytest.mark.parametrize(("residency", "jurisdictions"), [(("DE",), ()), ((), ("DE",)), ((), ()), (("DE", "FR"), ())])
 def test_a_copy_waits_for_a_site_in_the_right_jurisdiction(world, residency, jurisdictions):
     first, abroad = world.fleet("DE", "FR")
     push(world, model(residency=residency), jurisdictions=jurisdictions)
@@ -116,6 +116,35 @@ def test_a_copy_waits_for_a_site_in_the_right_jurisdiction(world, residency, jur
     assert holders(world) == [first, domestic]
     assert domestic.site.labels[MODEL.manifest] == residency
     assert not alerts(world)
+
+
+def test_a_copy_goes_to_the_jurisdiction_of_a_serving_site_that_is_off(world):
+    first, _, served_at, beside = world.fleet("DE", "DE", "FR", "FR")
+    world.down.add(served_at.site.me)
+    world.run(60)
+    push(world, sites=("site-3",))
+    assert holders(world) == [first, beside]
+
+
+def test_without_a_serving_site_a_copy_stays_in_the_country_of_its_holder(world):
+    first, abroad = world.fleet("DE", "FR")
+    push(world, sites=("gone",))
+    reply = abroad.site.site_blobs.copy_repair.answer(first.site.me, SpareRequest("m", "1"), world.now)
+    assert isinstance(reply, Declined)
+    domestic = join(world)
+    world.run(60)
+    assert holders(world) == [first, domestic]
+
+
+def test_a_copy_from_before_stays_abroad_but_is_not_made_again(world):
+    first, abroad = world.fleet("DE", "FR")
+    world.feed(abroad, BlobStored(MODEL.manifest))
+    push(world)
+    assert (holders(world), alerts(world)) == ([first, abroad], "")
+    world.add(again=abroad, stored=replace(remembered(abroad), blobs=frozenset()))
+    world.run(60)
+    assert holders(world) == [first]
+    assert "site-1 has the last copy of m:1" in alerts(world)
 
 
 def test_the_file_of_a_smoke_test_goes_where_the_model_goes(world):
