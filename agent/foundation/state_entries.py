@@ -34,6 +34,7 @@ class StateFolder(StrEnum):
     AUDIT_ARCHIVE = "audit-archive"
     BACKUPS = "backups"
     BLOBS = "blobs"
+    CACHE_OWNERS = "cache-owners"
     DEPLOY = "deploy"
     ENGINES = "engines"
     ENROLLING = "enrolling"

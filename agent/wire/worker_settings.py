@@ -140,6 +140,8 @@ class UpstreamSettings(Struct):
     timeouts: ServerTimeouts = live(default=DEFAULT_TIMEOUTS)
     allows_plain_http: bool = live(default=False)
     is_cache_shared: bool = live(default=False)
+    owners_folder: str = ""
+    """Where the worker records which application uses a model's prompt cache."""
 
 
 class EngineSettings(Struct):

@@ -334,7 +334,10 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             device=settings.hardware.device_settings(hardware.providers if hardware.gpus else ()),
             answer_bytes_max=serving.request_bytes_max,
         ),
-        upstreams={name: _upstream(part) for name, part in settings.upstreams.items()},
+        upstreams={
+            name: _upstream(part, settings.state_dir / StateFolder.CACHE_OWNERS / name)
+            for name, part in settings.upstreams.items()
+        },
         engines=_plan_engines(settings, hardware, text_bytes),
         devices=_devices(count, hardware.gpus),
         slots=-(-serving.slots // count) or _slots(runs, count, has_gpus=bool(hardware.gpus)),
@@ -408,7 +411,7 @@ def _slots(runs: int, workers: int, *, has_gpus: bool) -> int:
     return min(max(CPU_SLOTS_MIN, 2 * (runs // workers)), SLOTS_MAX // workers)
 
 
-def _upstream(part: UpstreamSection) -> UpstreamSettings:
+def _upstream(part: UpstreamSection, owners_folder: Path) -> UpstreamSettings:
     key_file = "" if part.key_file is None else str(part.key_file)
     return UpstreamSettings(
         part.url,
@@ -420,6 +423,7 @@ def _upstream(part: UpstreamSection) -> UpstreamSettings:
         part.timeouts.for_worker(),
         allows_plain_http=part.plain_http,
         is_cache_shared=part.shared_cache,
+        owners_folder=str(owners_folder),
     )
 
 

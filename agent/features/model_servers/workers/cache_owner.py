@@ -1,8 +1,20 @@
-"""A prompt cache that is not known to be divided by salts belongs to the first application that uses it."""
+"""A prompt cache that is not known to be divided by salts belongs to the first application that uses it.
 
-import threading
+The server's cache outlives this process, so the owner is on disk. The workers of all names and versions under which the
+site serves one model of an upstream share that record.
+"""
 
+import os
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Final
+
+from agent.drivers.system.state_files import sync_path
 from agent.logic.serving.tenants import application_of_salt
+
+NAME_CHARS: Final = 16
 
 
 class CacheOwner:
@@ -11,13 +23,28 @@ class CacheOwner:
     def __init__(self) -> None:
         self.is_shared = False
         """Whether the operator lets all applications use it."""
-        self._application = b""
-        self._lock = threading.Lock()
+        self.folder = Path()
+        """It has the records of one upstream."""
 
-    def claim(self, salt: bytes) -> bool:
-        """Return False if a request with this salt needs a server that reads it."""
+    def locate(self, model: str) -> Path:
+        """Return the file that names the owner. The operator deletes it to give the cache to another."""
+        return self.folder / sha256(model.encode()).hexdigest()[:NAME_CHARS]
+
+    def claim(self, model: str, salt: bytes) -> bool:
+        """Return False if a request with this salt needs a server that reads it. Raises ``OSError``."""
         if self.is_shared or not (application := application_of_salt(salt)):
             return True
-        with self._lock:
-            self._application = self._application or application
-            return self._application == application
+        record = self.locate(model)
+        if not record.exists():
+            self._create(record, application)
+        return record.read_bytes() == application
+
+    def _create(self, record: Path, application: bytes) -> None:
+        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with NamedTemporaryFile(dir=self.folder, prefix=".") as draft, suppress(FileExistsError):
+            draft.write(application)
+            draft.flush()
+            os.fsync(draft.fileno())
+            record.hardlink_to(draft.name)  # unlike a rename, it fails if another request has come first
+        for folder in (self.folder, *self.folder.parents[:2]):
+            sync_path(folder)

@@ -109,6 +109,7 @@ def main() -> None:
     worker = ModelServerWorker(control, _urls(given), given.requests)
     worker.set_timeouts(given.timeouts)
     worker.pool.cache_owner.is_shared = given.is_cache_shared
+    worker.pool.cache_owner.folder = Path(given.owners_folder)
 
     def apply(settings: UpstreamSettings) -> None:
         worker.pool.use(_urls(settings))

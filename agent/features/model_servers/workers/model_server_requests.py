@@ -61,7 +61,7 @@ from agent.features.model_servers.workers.server_tokenizer import check_token_id
 from agent.features.model_servers.workers.stop_sequences import StopSequences
 from agent.features.model_servers.workers.stream_loop import StreamLoop
 from agent.features.model_servers.workers.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
-from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
 from agent.logic.serving.error_responses import (
     CALL_LIMITED,
     SERVER_ERROR,
@@ -386,17 +386,33 @@ class ServerRequests:
             return False
         return not self._salt_support(attempt.server, path).is_read(attempt.server, path, self._model)
 
-    def _require_salt_support(self, attempt: Attempt, path: str) -> None:
+    def _reads_salt(self, attempt: Attempt, path: str) -> bool:
         server = attempt.server
-        if attempt.software in READ_SALTS and self._salt_support(server, path).is_read(server, path, self._model):
-            return
-        error = UsageError(
+        return attempt.software in READ_SALTS and self._salt_support(server, path).is_read(server, path, self._model)
+
+    def _needs_salt(self, attempt: Attempt, path: str, salt: bytes) -> bool:
+        """Whether the prompt cache may be another application's; refuse the request unless its salt is then read."""
+        owner, fault = self._pool.cache_owner, None
+        try:
+            if owner.claim(self._model, salt):
+                return False
+        except OSError as error:
+            fault = error.strerror
+        if self._reads_salt(attempt, path):
+            return True
+        if fault is not None:
+            what = "this site cannot record which application uses the model's prompt cache"
+            raise Busy(what, why=fault, mend="check its disk, and free space there")
+        refusal = UsageError(
             "this model would share its prompt cache with another application",
             why=f"its server is not known to read cache_salt at /v1{path}",
             mend="the site's operator gives each application its own server, or sets shared_cache = true for this one",
         )
-        self._log(f"{server.label} serves no second application: {error.why}; {error.mend}")
-        raise error
+        self._log(
+            f"{attempt.server.label} serves no second application: {refusal.why}; {refusal.mend}."
+            f" To give it to another, restart the server and delete {owner.locate(self._model)}"
+        )
+        raise refusal
 
     def _ask(self, attempt: Attempt, path: str, content: dict[str, Any], **options: Any) -> bool:
         """As ``_send``, with the tenant's cache salt if the server takes that."""
@@ -406,9 +422,7 @@ class ServerRequests:
                 return self._send(attempt, path, add_salt(content, salt + attempt.model.salt), **options)
             except _AnswerShortened as shortened:
                 return self._send(attempt, path, shortened.content, **options)
-        is_second = self._is_upstream and path in TEST_REQUESTS and not self._pool.cache_owner.claim(salt)
-        if is_second:
-            self._require_salt_support(attempt, path)
+        is_second = self._is_upstream and path in TEST_REQUESTS and self._needs_salt(attempt, path, salt)
         if is_second or content.get(CACHE_SALT) is not None:  # these are never answered without their salt
             return self._send(attempt, path, add_salt(content, salt), **options)
         support = self._salt_support(attempt.server, path)

@@ -132,7 +132,11 @@ def test_only_the_worker_of_an_upstream_hears_of_it_and_the_key_is_in_no_message
 
 def test_upstreams_are_asked_as_their_settings_say() -> None:
     launch = plan().dedicated(VERSION.as_kind(UPSTREAM, "big/llama"))
-    assert launch.settings == UpstreamSettings("http://127.0.0.1:1/v1", "/key", True, "BIG_KEY", 7)
+    folder = launch.settings.owners_folder
+    assert folder.endswith("/cache-owners/big")
+    assert launch.settings == UpstreamSettings(
+        "http://127.0.0.1:1/v1", "/key", True, "BIG_KEY", 7, owners_folder=folder
+    )
     assert (launch.settings.requests, launch.slots) == (7, 64)
 
 

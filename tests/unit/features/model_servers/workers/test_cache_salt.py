@@ -133,3 +133,25 @@ async def test_a_server_that_ignores_the_salt_serves_no_second_application(serve
         assert (await worker.answer(turn=ACME, **asked))[0][0] == 200
         worker.pool.cache_owner.is_shared = True
         assert (await worker.answer(turn=BOLT, **asked))[0][0] == 200
+
+
+async def test_the_first_application_keeps_its_cache_after_a_restart_until_the_operator_frees_it(server, tmp_path):
+    for turn, status in ((ACME, 200), (BOLT, 400), (ACME, 200)):
+        async with answering(server) as (worker, _):
+            worker.pool.cache_owner.folder = tmp_path / "owners"
+            assert (await worker.answer(turn=turn, **QUESTION))[0][0] == status
+    (record,) = (tmp_path / "owners").iterdir()
+    async with answering(server) as (worker, _):
+        worker.pool.cache_owner.folder = tmp_path / "owners"
+        record.write_bytes(b"")
+        assert (await worker.answer(turn=BOLT, **QUESTION))[0][0] == 400, "a damaged record names nobody"
+        record.unlink()
+        assert [(await worker.answer(turn=turn, **QUESTION))[0][0] for turn in (BOLT, ACME)] == [200, 400]
+
+
+async def test_no_application_gets_a_cache_whose_owner_cannot_be_recorded(server, tmp_path):
+    (tmp_path / "file").touch()
+    async with answering(server) as (worker, _):
+        worker.pool.cache_owner.folder = tmp_path / "file/owners"
+        ((status, found),) = await worker.answer(turn=ACME, **QUESTION)
+    assert (status, "cannot record" in found["error"]) == (503, True)

@@ -6,6 +6,8 @@ import os
 import threading
 import time
 from contextlib import aclosing, asynccontextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -41,6 +43,8 @@ class Worker:
         worker = ModelServerWorker(ControlChannel(self.its_channel), servers, requests)
         self.set_timeouts = worker.set_timeouts
         self.pool = worker.pool
+        self.state = TemporaryDirectory()
+        self.pool.cache_owner.folder = Path(self.state.name)
         self.thread = threading.Thread(target=worker.run)
         self.thread.start()
         doorbell, other = doorbell_pair()
@@ -96,6 +100,7 @@ async def answering(small, upstream="big/llama3.2:3b", urls=(), **options):
         worker.channel.close()
         worker.thread.join()
         worker.its_channel.close()
+        worker.state.cleanup()
 
 
 @pytest.fixture
