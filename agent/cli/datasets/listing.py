@@ -4,6 +4,7 @@ import argparse
 from collections.abc import Sequence
 
 from agent.cli.datasets.queries import read_copies, read_dataset, read_datasets
+from agent.cli.datasets.readers import name_readers
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table, size, utc
 from agent.wire.answers.datasets import CopyRow, DatasetRow
@@ -43,6 +44,8 @@ def show(args: argparse.Namespace) -> int:
         if found.columns:
             print(clean(f"columns    {', '.join(f'{column.name} ({column.kind})' for column in found.columns)}"))
         print(clean(f"residency  {', '.join(found.residency) or 'anywhere'}"))
+        if found.readers is not None:
+            print(clean(f"readers    {name_readers(found.readers)}"))
         print(clean(f"jobs       {', '.join(found.jobs) or 'none running'}") + "\n")
         _print_copies(copies)
     return 0 if any(copy.state == "complete" for copy in copies) else 1

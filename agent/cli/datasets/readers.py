@@ -1,5 +1,6 @@
-"""Who may train on a dataset that is being pushed."""
+"""Who may train on a shared dataset."""
 
+from collections.abc import Sequence
 from typing import Final
 
 from agent.cli.shared.output import abridged
@@ -21,9 +22,14 @@ def choose_readers(
     return tuple(sorted(readers))
 
 
-def describe_readers(readers: tuple[str, ...]) -> str:
+def name_readers(readers: Sequence[str], shown_max: int = READERS_MAX) -> str:
     """Say who may train on it."""
     if EVERY_READER in readers:
-        return "whoever may submit jobs can read it"
-    others = f" and {abridged(readers, NAMES_SHOWN_MAX)}" if readers else ""
-    return f"only the admins{others} can read it; --readers names others"
+        return "whoever may submit jobs"
+    return "only the admins" + (f" and {abridged(readers, shown_max)}" if readers else "")
+
+
+def describe_readers(readers: tuple[str, ...]) -> str:
+    """As ``name_readers``, in a sentence for the one who pushes it."""
+    hint = "" if EVERY_READER in readers else "; --readers names others"
+    return f"{name_readers(readers, NAMES_SHOWN_MAX)} can read it{hint}"

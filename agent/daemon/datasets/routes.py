@@ -28,7 +28,7 @@ from agent.wire.answers.datasets import (
     DatasetRow,
     KeptUploads,
 )
-from agent.wire.documents.shared_dataset import HOLDERS_MAX, SharedDataset, find_current
+from agent.wire.documents.shared_dataset import EVERY_READER, HOLDERS_MAX, SharedDataset, find_current
 
 INDEX_WAIT_S: Final = 5.0
 """The columns are worth only a short wait to somebody who may be looking for the cause of a failure."""
@@ -68,6 +68,7 @@ class AdminDatasets:
             holders=[name_of(site, holder) for holder in version.holders],
             jobs=[job.id for job in jobs if job.shared_data == version.index],
             pushed_at=version.pushed_ms / 1000,
+            readers=[EVERY_READER] if version.readers is None else [*version.readers],
         )
 
     def _find(self, request: web.Request) -> SharedDataset:

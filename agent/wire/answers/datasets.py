@@ -23,6 +23,8 @@ class DatasetRow(JsonObject):
     jobs: list[str]
     """Those that use it and have not ended."""
     pushed_at: float
+    readers: list[str] | None = None
+    """Who may train on it besides the admins; ``any``: whoever may submit jobs. Absent in the answers of 0.6."""
 
 
 class DatasetList(JsonObject):

@@ -123,6 +123,8 @@ def test_a_push_ends_with_complete_copies_within_the_residency(sites, tokens):
     assert "not tokens: input.txt\n" in done.stderr
     shown = wait_for(lambda: sites["far"].json("dataset", "show", "corpus"), 30, "far hears of it")
     assert (shown["shards"], shown["sequence"], shown["residency"]) == (21, SEQUENCE, ["DE"])
+    assert shown["readers"] == []
+    assert "readers    only the admins\n" in hub.cli("dataset", "show", "corpus").stdout
     assert [(copy["site"], copy["state"]) for copy in shown["copies"]] == [("hub", "complete"), ("north", "complete")]
     assert {tuple(row["residency"]) for row in shards_at(sites["north"])} == {("DE",)}
     assert not sites["far"].get("/1/blobs")["blobs"]
