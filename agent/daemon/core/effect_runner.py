@@ -477,7 +477,7 @@ class EffectRunner:
         mean = await self._trainers.aggregation.aggregate(
             effect.job,
             effect.round,
-            [await self._weighted(update) for update in effect.updates],
+            await self._weighted(effect.updates),
             await self._verified(effect.base),
             None if effect.job.has_small_results else await self._path(effect.carried),
         )
@@ -488,7 +488,7 @@ class EffectRunner:
         path = await self._trainers.aggregation.aggregate_range(
             effect.job,
             effect.round,
-            [await self._weighted(update) for update in effect.updates],
+            await self._weighted(effect.updates),
             await self._verified(effect.base),
             effect.part,
         )
@@ -822,9 +822,13 @@ class EffectRunner:
             await self._path(wheels, is_loaded=is_loaded),
         )
 
-    async def _weighted(self, one: Summand) -> WeightedUpdate:
-        started_from = await self._path(one.started_from)
-        return WeightedUpdate(await self._verified(one.part), one.weight, started_from)
+    async def _weighted(self, updates: Sequence[Summand]) -> list[WeightedUpdate]:
+        """Many late updates may have started from the same parameters, which are verified once."""
+        starts = {digest: await self._path(digest) for digest in {update.started_from for update in updates}}
+        return [
+            WeightedUpdate(await self._verified(update.part), update.weight, starts[update.started_from])
+            for update in updates
+        ]
 
     def _stored(self, *blobs: Digest) -> None:
         """Tell the site that these blobs are stored. Feed the event that refers to them without an ``await``.

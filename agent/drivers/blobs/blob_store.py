@@ -24,6 +24,7 @@ import os
 import secrets
 import threading
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -46,6 +47,7 @@ from agent.drivers.blobs.model_space import ModelSpace
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.directory_fsync_and_listing import blobs_in
 from agent.drivers.system.disk_errors import fault_of
+from agent.drivers.system.shielding import shield
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, Corruption, NotFound
 from agent.foundation.ids import ID_BYTES, Digest, short
@@ -79,6 +81,15 @@ Fingerprint = tuple[int, int, int]
 __all__ = ["BlobStore", "ChunkSource"]
 
 
+@dataclass(slots=True)
+class _Check:
+    """A thread that verifies a blob, and the number of callers that wait for it."""
+
+    reading: asyncio.Future[None]
+    cancelled: threading.Event
+    waiting: int = 0
+
+
 class BlobStore:
     """The blobs of a site."""
 
@@ -105,6 +116,7 @@ class BlobStore:
         self._turns = asyncio.Semaphore(FETCHES_MAX)
         self._fetches: dict[Digest, BlobFetch] = {}
         self._ended: dict[Digest, FetchProgress] = {}
+        self._checks: dict[Digest, _Check] = {}
         self._verified: dict[Digest, tuple[Fingerprint, float]] = {}
         """Verified blobs: the file as it was then, and the time. Of data that was written, the oldest counts."""
 
@@ -249,17 +261,27 @@ class BlobStore:
         return self.manifest(digest)
 
     async def check(self, digest: Digest) -> None:
-        """Verify the whole blob.
+        """Verify the whole blob. Callers at the same time, such as the workers of one model, share one reading.
 
         Raises:
             NotFound: it is not complete here.
             Corruption: it is damaged; it becomes partial, and a fetch can repair it.
         """
-        cancelled = threading.Event()
+        check = self._checks.get(digest)
+        if check is None or check.reading.done():
+            cancelled = threading.Event()
+            reading = asyncio.get_running_loop().run_in_executor(None, self._verify, digest, cancelled)
+            check = self._checks[digest] = _Check(reading, cancelled)
+        check.waiting += 1
         try:
-            await asyncio.to_thread(self._verify, digest, cancelled)
+            await shield(check.reading)
         finally:
-            cancelled.set()  # or the thread would read on for minutes, and a site that stops would wait for it
+            check.waiting -= 1
+            if not check.waiting:
+                check.cancelled.set()  # or the thread would read on for minutes, and a site that stops would wait
+                check.reading.cancel()
+                if self._checks.get(digest) is check:
+                    del self._checks[digest]
 
     def _verify(self, digest: Digest, cancelled: threading.Event) -> None:
         status = self._status(digest)

@@ -1,7 +1,8 @@
 """How long a file that was verified counts as intact."""
 
+import asyncio
 import os
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -32,3 +33,16 @@ async def test_damage_that_keeps_the_size_and_time_of_a_new_file_is_found_before
     with pytest.raises(Corruption):
         await store.verified_path(digest)
     assert not store.is_held(digest)
+
+
+async def test_workers_that_load_a_file_together_share_one_check_even_if_the_first_gives_up(tmp_path, monkeypatch):
+    store = BlobStore(tmp_path)
+    digest = await store.put_bytes(b"weights")
+    monkeypatch.setattr(store, "read_chunk", read_chunk := Mock(wraps=store.read_chunk))
+    first, *others = (asyncio.create_task(store.verified_path(digest)) for _ in range(4))
+    await asyncio.sleep(0)
+    first.cancel()
+    assert await asyncio.gather(*others) == [store.path(digest)] * 3
+    assert read_chunk.call_count == 1
+    await store.verified_path(digest)
+    assert read_chunk.call_count == 2
