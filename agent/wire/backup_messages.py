@@ -13,6 +13,9 @@ BACKUPS_MAX: Final = 128
 """Backups of one site at one holder. Their descriptions fit into one reply."""
 
 LACKING_CHARS_MAX: Final = 1000
+SUBJECT_BYTES: Final = 6
+SUBJECTS_MAX: Final = 2000
+"""Models, jobs and shared datasets in one backup. They take half of a description's room."""
 
 UnixTime = Annotated[float, Range(0.0, 1e11)]
 Piece = Annotated[bytes, AtMost(CHUNK_BYTES)]
@@ -50,6 +53,8 @@ class BackupDescription(Struct):
     """Names the files that only its site has, and why it lacks them."""
     is_interim: bool = False
     """It was made between two regular ones, for new files. It takes no older backup's place for good."""
+    subjects: Annotated[bytes, AtMost(SUBJECTS_MAX * SUBJECT_BYTES)] = b""
+    """A short digest of the title of each model, job and dataset whose files it has. Their residency may narrow."""
 
 
 class SignedBackup(Struct):

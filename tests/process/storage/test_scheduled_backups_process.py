@@ -13,6 +13,7 @@ import aiohttp
 import pytest
 from chromium import Chromium
 from daemon_cluster import admit, found, running, scratch, start_together, token_for, wait_for
+from serving_site import times_model
 
 from agent.cli.site.new_site_features import set_up_features
 from agent.config.read import load
@@ -175,6 +176,33 @@ def test_an_only_copy_is_backed_up_within_its_residency_or_named_as_lacking(flee
     fleet.bonn.configure(fleet.hidden)
     fleet.bonn.cli("reload")
     hub.cli("dataset", "remove", "notes")
+
+
+@pytest.mark.parametrize("kind", ["model", "dataset"])
+def test_backups_abroad_go_when_the_residency_of_their_files_is_narrowed(fleet, kind):
+    hub, lyon = fleet.hub, fleet.lyon
+    if kind == "model":
+        push = ("model", "push", str(times_model(fleet.folder, 2)), "--name", "double", "--version", "1", "--no-deploy")
+    else:
+        (fleet.folder / "memo.txt").write_text("one\ntwo\n")
+        push = ("dataset", "push", str(fleet.folder / "memo.txt"), "--sample", "line", "--sites", "hub")
+    fleet.turn_on(hub)
+    before = {row["digest"] for row in hub.get("/1/blobs")["blobs"]}
+    hub.cli(*push)
+    files = {f"state/blobs/{row['digest']}" for row in hub.get("/1/blobs")["blobs"] if row["digest"] not in before}
+
+    def count_with_files(holder):
+        return sum(not files.isdisjoint(fleet.read_parts(path)) for path in held(holder, "hub"))
+
+    back_up(hub)
+    back_up(hub)
+    assert count_with_files(lyon) == 2
+    hub.cli(*push, "--residency", "DE")
+
+    wait_for(lambda: not count_with_files(lyon), 20, "no backup abroad has the files", [hub, lyon])
+    assert count_with_files(fleet.bonn)
+    hub.cli(*(("model", "retire", "double:1", "--yes") if kind == "model" else ("dataset", "remove", "memo")))
+    assert hub.json("backups", "now")["held_at"] == ["bonn", "lyon"]
 
 
 def test_backups_stay_within_the_residency_of_the_data(fleet):

@@ -136,6 +136,7 @@ class BackupMaker:
             has_files=written.has_files,
             lacking=files.describe_lacking()[:LACKING_CHARS_MAX],
             is_interim=is_interim,
+            subjects=b"".join(files.subjects),
         )
         await core.store.commit([Put("meta", {"key": MARKS_KEY, "value": description.digest + b"".join(files.marks)})])
         signed = sign_backup(description, core.signer.sign, CertificateChain(keys.chain))

@@ -14,14 +14,16 @@ from agent.config.holding_kinds import ONLY_DATASET_COPIES
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
 from agent.daemon.core.site_names import name_of
+from agent.daemon.datasets.versions import list_versions, list_versions_in_use
 from agent.daemon.models.holdings import ASKED_MAX, ask_which_held, list_not_served_elsewhere
 from agent.drivers.blobs.blob_store import BlobStore
-from agent.features.backups.logic.file_selection import FileGroup
+from agent.features.backups.logic.file_selection import FileGroup, FileLabels, compute_subject
 from agent.foundation.errors import Busy, NotFound
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.site.site import Site
 from agent.wire.catalog_documents import ModelVersion
+from agent.wire.documents.shared_dataset import SharedDataset
 from agent.wire.gateway_control_messages import model_key
 
 
@@ -46,6 +48,28 @@ def observe_files(core: Core) -> object:
     return _list_held_versions(site), ended, site.site_blobs.dataset_claims
 
 
+def list_file_labels(site: Site) -> FileLabels:
+    """Return the residencies that can change. A job's cannot."""
+    models = site.versions.all_versions().values()
+    labels = {_name_model(version): [version.residency] for version in models if version.residency}
+    datasets = sorted(list_versions(site), key=lambda version: version.pushed_ms)
+    latest = {version.dataset: version.residency for version in datasets}
+    in_use = {version.name for version in list_versions_in_use(site)}
+    for version in datasets:
+        # A narrower residency may come with a new version, which has mostly the samples of the earlier ones.
+        inherited = [] if version.name in in_use else [latest[version.dataset]]
+        labels[_name_dataset(version)] = [version.residency, *inherited]
+    return FileLabels({compute_subject(title): found for title, found in labels.items()}, site.trust.groups)
+
+
+def _name_model(version: ModelVersion) -> str:
+    return f"model {version.name}:{version.version}"
+
+
+def _name_dataset(version: SharedDataset) -> str:
+    return f"dataset {version.title}"
+
+
 def _list_held_versions(site: Site) -> list[ModelVersion]:
     """Leave out those that another site serves, because it fetches them again."""
     return [version for version in list_not_served_elsewhere(site, site.me) if not site.held.isdisjoint(version.blobs)]
@@ -57,7 +81,7 @@ async def _list_models(core: Core) -> list[_Files]:
     held = await _ask_for_models(core, versions)
     found = []
     for version in versions:
-        files = _Files(f"model {version.name}:{version.version}", version.residency, version.blobs)
+        files = _Files(_name_model(version), version.residency, version.blobs)
         own = site.held.intersection(version.blobs)
         holders = {other for other, digests in held.items() if own <= digests}
         if not holders:
@@ -90,11 +114,12 @@ async def _list_datasets(core: Core) -> list[_Files]:
     titles = {*await core.holdings.find(ONLY_DATASET_COPIES, core.site.me, Change("backup"))}
     if not all(isinstance(title, str) for title in titles):
         raise Busy(f"the site cannot tell yet whether it has {ONLY_DATASET_COPIES.title}", mend="try again")
-    shards = defaultdict[tuple[str, tuple[str, ...]], list[Digest]](list)
+    shards = defaultdict[str, list[Digest]](list)
     for digest, claim in (core.site.site_blobs.dataset_claims or {}).items():
-        if claim.owner in titles and claim.residency is not None:
-            shards[claim.owner, claim.residency].append(digest)
-    return [_Files(f"dataset {title}", residency, digests) for (title, residency), digests in shards.items()]
+        if claim.residency is not None:
+            shards[claim.owner].append(digest)
+    versions = (version for version in list_versions_in_use(core.site) if version.title in titles)
+    return [_Files(_name_dataset(version), version.residency, shards[version.title]) for version in versions]
 
 
 async def _list_jobs(core: Core) -> list[_Files]:

@@ -27,13 +27,14 @@ from agent.features.backups.daemon.backup_creation import HOLDERS_TRIED_MAX, Bac
 from agent.features.backups.daemon.backup_metadata import BackupMetadata, save_memory
 from agent.features.backups.daemon.backup_status import BackupStatus, Round, judge
 from agent.features.backups.daemon.destinations import Destination, OperatorFolder, OtherSite
-from agent.features.backups.daemon.file_search import observe_files
+from agent.features.backups.daemon.file_search import list_file_labels, observe_files
 from agent.features.backups.daemon.held_backups import DISK_FULL, NO_ROOM
 from agent.features.backups.daemon.residency import list_labels
 from agent.features.backups.daemon.search import search_backups
 from agent.features.backups.drivers.backup_folder import StoredBackup
 from agent.features.backups.logic.backup_plan import Holder, find_period, rank_holders, select_surplus
 from agent.features.backups.logic.backup_signing import Backup
+from agent.features.backups.logic.file_selection import FileLabels
 from agent.features.backups.settings import BackupsSection, has_made_key, locate_default_key
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused, StoreFault
@@ -75,6 +76,8 @@ class BackupSchedule:
         self._declined: dict[SiteId, float] = {}
         """When each site has last failed to take a backup. Others are asked first."""
         self._labels: set[tuple[str, ...]] = set()
+        self._file_labels = FileLabels()
+        """As at the start of the last round."""
         self._circumstances: object = None
         self._started_at = monotonic_s()
         self._next_at = 0.0
@@ -105,6 +108,7 @@ class BackupSchedule:
                 elif (
                     monotonic_s() >= self._next_at
                     or self._circumstances != self._observe()
+                    or self._has_narrower_files()
                     or await self._has_new_files()
                 ):
                     await self._run_round(is_ordered=False)
@@ -134,6 +138,27 @@ class BackupSchedule:
         period = self._find_period(wall_s())
         return self._core.reloading.wanted, site.identity.claims, period, is_closed, starts, self._find_unclaimed_key()
 
+    def _has_narrower_files(self) -> bool:
+        """Whether a residency has changed since the last round, and now excludes the holder of a backup."""
+        held = {} if self._last is None else self._last.held
+        if not any(backup.description.subjects for backups in held.values() for backup in backups):
+            return False
+        labels = list_file_labels(self._core.site)
+        return labels != self._file_labels and any(
+            self._is_excluded(destination, backup, labels)
+            and not self._is_excluded(destination, backup, self._file_labels)
+            for destination, backups in held.items()
+            for backup in backups
+        )
+
+    def _is_excluded(self, destination: Destination, backup: Backup, labels: FileLabels) -> bool:
+        """Whether a residency forbids the backup there. The operator's folder counts as a part of this site."""
+        if not isinstance(destination, OtherSite):
+            return False
+        identity = self._core.site.identities.get(destination.site)
+        place = "" if identity is None else identity.claims.jurisdiction
+        return self._is_outside(destination.site) or labels.excludes(backup.description, place)
+
     async def _has_new_files(self) -> bool:
         """Look without a round, so that a file with other copies causes no calls to the holders."""
         seen, self._files_seen = self._files_seen, observe_files(self._core)
@@ -161,6 +186,7 @@ class BackupSchedule:
 
     async def _run_round(self, *, is_ordered: bool) -> Round:
         circumstances, self._files_seen = self._observe(), observe_files(self._core)
+        self._file_labels = list_file_labels(self._core.site)
         outcome = Round(unclaimed_key=self._find_unclaimed_key(), warnings=[FOREIGN_KEY] * self._has_foreign_key())
         try:
             with as_store_fault("the backup cannot be made"):
@@ -286,7 +312,8 @@ class BackupSchedule:
 
     def _is_due(self, newest: Backup, terms: bytes, holders: Sequence[Holder]) -> bool:
         description = newest.description
-        if holders and not any(is_within(holder.place, description.places, ()) for holder in holders):
+        places = {holder.place for holder in holders if is_within(holder.place, description.places, ())}
+        if (holders and not places) or any(self._file_labels.excludes(description, place) for place in places):
             return True
         return description.terms != terms or self._find_period(description.made_at) != self._find_period(wall_s())
 
@@ -408,14 +435,10 @@ class BackupSchedule:
         )
         surplus = select_surplus(everywhere, newest.description, settings.keep, wanted)
         for destination, backups in outcome.held.items():
-            digests = [backup.digest for backup in backups if backup.description in surplus]
-            if isinstance(destination, OtherSite) and self._is_outside(destination.site):  # the residency is new
-                began_at = newest.description.began_at
-                digests = [
-                    backup.digest
-                    for backup in backups
-                    if backup.digest in digests or backup.description.began_at == began_at
-                ]
+            # A backup of another history may have all that is left of a lost database, so it stays for its time.
+            continued = (backup for backup in backups if backup.description.began_at == newest.description.began_at)
+            excluded = [backup for backup in continued if self._is_excluded(destination, backup, self._file_labels)]
+            digests = [backup.digest for backup in backups if backup.description in surplus or backup in excluded]
             if digests or has_sent:
                 with suppress(AtollError):  # the next round finds them again
                     await destination.drop(digests)

@@ -7,6 +7,7 @@ from typing import Final
 
 from agent.foundation.disk_space import format_bytes
 from agent.foundation.ids import Digest
+from agent.wire.backup_messages import SUBJECT_BYTES, SUBJECTS_MAX, BackupDescription
 from agent.wire.residency_matching import Group, is_within
 
 LACKING_NAMED_MAX: Final = 4
@@ -41,10 +42,32 @@ class FileSelection:
     """Each names files that exist only at this site, and why they are left out."""
     marks: set[bytes] = field(default_factory=set)
     """Of the groups that it has, or names as lacking."""
+    subjects: list[bytes] = field(default_factory=list)
+    """Of the groups that it has."""
 
     def describe_lacking(self) -> str:
         """Name the first few, and count the others."""
         return name_some(self.lacking)
+
+
+@dataclass(frozen=True, slots=True)
+class FileLabels:
+    """The present residencies of files, which may be narrower than when a backup took them."""
+
+    by_subject: Mapping[bytes, Sequence[tuple[str, ...]]] = field(default_factory=dict)
+    groups: Sequence[Group] = ()
+
+    def excludes(self, backup: BackupDescription, place: str) -> bool:
+        """Whether the backup has files that may not be in this jurisdiction."""
+        starts = range(0, len(backup.subjects), SUBJECT_BYTES)
+        subjects = (backup.subjects[start : start + SUBJECT_BYTES] for start in starts)
+        labels = {label for subject in subjects for label in self.by_subject.get(subject, ())}
+        return not all(is_within(place, label, self.groups) for label in labels)
+
+
+def compute_subject(title: str) -> bytes:
+    """Return what stands for a ``FileGroup`` in ``BackupDescription.subjects``."""
+    return sha256(title.encode()).digest()[:SUBJECT_BYTES]
 
 
 def name_some(titles: Sequence[str]) -> str:
@@ -82,6 +105,8 @@ def select_files(
             why = f"no running holder is within {' or '.join(group.residency)}"
         elif added_bytes > room_bytes:
             why = f"{format_bytes(added_bytes)} do not fit into {limit}"
+        elif len(chosen.subjects) >= SUBJECTS_MAX:
+            why = f"a backup takes at most {SUBJECTS_MAX:,} models, jobs and datasets"
         elif allowed != chosen.places and not group.is_only_copy:
             continue  # not worth the loss of a holder
         else:
@@ -89,6 +114,7 @@ def select_files(
             chosen.places = allowed
             chosen.sizes.update(group.sizes)
             chosen.has_residency |= bool(group.residency)
+            chosen.subjects.append(compute_subject(group.title))
             chosen.marks.add(group.compute_mark())
             continue
         if group.is_only_copy:

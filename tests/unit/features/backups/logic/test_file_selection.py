@@ -2,7 +2,15 @@
 
 from dataclasses import replace
 
-from agent.features.backups.logic.file_selection import FileGroup, list_new_files, select_files
+from agent.features.backups.logic.file_selection import (
+    FileGroup,
+    FileLabels,
+    compute_subject,
+    list_new_files,
+    select_files,
+)
+from agent.wire.backup_messages import DESCRIPTION_BYTES_MAX, SUBJECTS_MAX, BackupDescription
+from agent.wire.messagepack_codec import pack, unpack
 
 
 def group(title, size, residency=(), *, is_only_copy=True):
@@ -50,3 +58,15 @@ def test_an_only_copy_is_new_until_a_backup_has_considered_it_with_its_present_r
     later = [group("pushed", 1), group("copied", 1, is_only_copy=False), replace(group("job", 1), is_changing=True)]
     assert list_new_files([*known, *later], marks) == ["pushed"]
     assert list_new_files([group("small", 1, ("DE",))], marks) == ["small"]
+
+
+def test_a_later_residency_excludes_only_the_backups_with_its_files():
+    files = [group(f"model {number:04}", 1) for number in range(SUBJECTS_MAX + 1)]
+    chosen = select_files(files, 1 << 20, "the limit", {"DE", "FR"}, (), "DE")
+    assert chosen.lacking == ["model 2000 (a backup takes at most 2,000 models, jobs and datasets)"]
+    packed = pack(BackupDescription(bytes(32), 1, 1.0, 1.0, bytes(32), subjects=b"".join(chosen.subjects)))
+    assert len(packed) < DESCRIPTION_BYTES_MAX
+    backup = unpack(BackupDescription, packed)
+    inside, outside = (FileLabels({compute_subject(title): [("DE",)]}) for title in ("model 1999", "model 2000"))
+    assert (inside.excludes(backup, "FR"), inside.excludes(backup, "DE")) == (True, False)
+    assert not outside.excludes(backup, "FR")
