@@ -350,8 +350,8 @@ def test_no_model_is_lost_when_both_sites_are_recovered_in_turn(shop_jurisdictio
 
         # Version 1 is no longer in use. Version 2 stays at the shop when only the hub serves it.
         for version in "12":
-            hub.cli("model", "push", str(times_model(hub.folder, int(version))), "--name", "m", "--version", version)
-            wait_for(lambda version=version: version in list_ready(shop), 60, "the shop serves it", sites)
+            file = times_model(hub.folder, int(version))
+            hub.cli("model", "push", str(file), "--name", "m", "--version", version, "--sites", "hub,shop")
         (catalog := hub.folder / "catalog.toml").write_text('[deployment.m]\nversion = "2"\nsites = ["hub"]\n')
         hub.cli("apply", str(catalog), "--yes")
         files = [row["digest"] for row in hub.json("model", "list")["models"]]
