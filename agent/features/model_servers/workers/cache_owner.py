@@ -4,7 +4,6 @@ The server's cache outlives this process, so the owner is on disk. The workers o
 site serves one model of an upstream share that record.
 """
 
-import os
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -44,7 +43,7 @@ class CacheOwner:
         with NamedTemporaryFile(dir=self.folder, prefix=".") as draft, suppress(FileExistsError):
             draft.write(application)
             draft.flush()
-            os.fsync(draft.fileno())
+            sync_path(Path(draft.name))
             record.hardlink_to(draft.name)  # unlike a rename, it fails if another request has come first
         for folder in (self.folder, *self.folder.parents[:2]):
             sync_path(folder)
