@@ -23,6 +23,10 @@ SAMPLE_OVERHEAD_BYTES: Final = 128
 """What Python needs to hold and to sort a sample."""
 BUCKETS: Final = 64
 """Each is an open file. Three levels of them hold 32 TiB, and stay below the 256 open files that macOS allows."""
+WIDE_BUCKETS_MIN: Final = 4
+"""Wide rows go into fewer buckets, on more levels, because each piece costs a fixed time for every column."""
+PIECE_COLUMNS_MAX: Final = MEMORY_BYTES // COLUMN_BYTES_MIN
+"""The columns of all pieces of one deal together, so that each has ``COLUMN_BYTES_MIN`` on average."""
 _BUFFER_BYTES: Final = 8 << 10
 """Of each bucket. Python 3.14's default would take 8 MiB for each level."""
 LARGE_FILES_FOLDER: Final = "/var/tmp"  # noqa: S108 - the files have no names
@@ -78,12 +82,13 @@ class SampleMixer:
             self._pass_on(self._format.pick(block.samples, order[start : start + step]))
 
     def _deal(self) -> None:
-        while len(self._buckets) < BUCKETS:
-            self._buckets.append(_Bucket())
         block = self._take_held()
-        hands: list[list[int]] = [[] for _ in range(BUCKETS)]
+        count = len(self._buckets) or _count_buckets(block.columns)
+        while len(self._buckets) < count:
+            self._buckets.append(_Bucket())
+        hands: list[list[int]] = [[] for _ in range(count)]
         for position, byte in enumerate(self._draw(block.length)):
-            hands[byte % BUCKETS].append(position)
+            hands[byte % count].append(position)
         self._deals += 1
         for bucket, positions in zip(self._buckets, hands, strict=True):
             if positions:
@@ -97,6 +102,14 @@ class SampleMixer:
                         mixer.add(block)
                 bucket.close()  # a site on this machine needs the room for the shards
                 mixer.finish()
+
+
+def _count_buckets(columns: int) -> int:
+    """Return a power of two, so that a random byte chooses each bucket equally often."""
+    count = BUCKETS
+    while count > WIDE_BUCKETS_MIN and count * columns > PIECE_COLUMNS_MAX:
+        count //= 2
+    return count
 
 
 class _Bucket:

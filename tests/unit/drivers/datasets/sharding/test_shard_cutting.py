@@ -21,6 +21,7 @@ import zstandard
 
 from agent.drivers.datasets.sharding import sample_mixing
 from agent.drivers.datasets.sharding.format_interface import ShardingOptions
+from agent.drivers.datasets.sharding.parquet_format import ParquetFormat
 from agent.drivers.datasets.sharding.shard_cutting import ShardCutter, write_shards
 from agent.foundation.errors import UsageError
 from agent.logic.datasets.index import decode_index, encode_index
@@ -354,6 +355,21 @@ def test_many_columns_take_about_as_much_room_as_few(data):
         write(data, {"a.parquet": pa.table({f"c{at}": column for at, column in enumerate(columns)})})
         sizes.append(ShardCutter(data, ShardingOptions()).cut(lambda *_: None).bytes)
     assert sizes[1] < 1.5 * sizes[0]
+
+
+def test_wide_rows_are_mixed_in_few_pieces_because_each_costs_time_for_every_column(data, monkeypatch):
+    monkeypatch.setattr(sample_mixing, "MEMORY_BYTES", 2 << 20)
+    spilled_rows, spill = [], ParquetFormat.spill
+
+    def count_rows(self, samples):
+        spilled_rows.append(samples.num_rows)
+        return spill(self, samples)
+
+    monkeypatch.setattr(ParquetFormat, "spill", count_rows)
+    write(data, {"a.parquet": pa.table({f"c{at}": np.arange(512) for at in range(1100)})})
+    index = ShardCutter(data, ShardingOptions()).cut(lambda *_: None)
+    assert sum(spilled_rows) == index.samples("train") == 512 - index.samples("val")
+    assert len(spilled_rows) <= 16
 
 
 def write_chats(data, suffix, column, turns):
