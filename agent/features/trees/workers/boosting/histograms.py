@@ -66,12 +66,21 @@ class Rows:
             found = self._histograms(forest, advanced).ravel()
         found = np.pad(found, (0, forest.tensors[SUMS].size - found.size))
         if forest.is_fine and forest.rounds == BINNING_ROUNDS:
-            exact = _binned(forest, self.inputs, np.float64)
-            found[-len(exact) :] = (exact != _binned(forest, self.inputs, np.float32)).sum(1)
+            found[-len(self.inputs) :] = self._count_misplaced(forest, dates)
         found /= max(1, samples)
         # Only a site whose targets are far from all others gets here. It then counts as if it had fewer rows.
         found /= max(1.0, np.abs(found).max() / SUM_MAX)
         return found.astype(np.float32)
+
+    def _count_misplaced(self, forest: Forest, dates: NDArray[np.bool_]) -> Integers:
+        """Count by feature the rows that float32 puts into another bin; all rows if it changes an integer or a time."""
+        counts = (_binned(forest, self.inputs, np.float64) != _binned(forest, self.inputs, np.float32)).sum(1)
+        for at, (column, is_date) in enumerate(zip(self.inputs, dates, strict=True)):
+            values = column[np.abs(column) <= MOST]
+            changed = values[values != values.astype(np.float32)]
+            if len(changed) and (is_date or (values == np.rint(values)).all()):
+                counts[at] = len(column)
+        return np.asarray(counts)
 
     def _counts(self, forest: Forest, dates: NDArray[np.bool_]) -> Reals:
         """Count each column of numbers by cell, and the target's classes. The first sum has room to count the dates."""

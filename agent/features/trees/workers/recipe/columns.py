@@ -1,12 +1,14 @@
 """Takes the features and the target of a job with trees from a site's table."""
 
 from collections.abc import Sequence
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 from torch import Tensor
 
 from agent.features.trees.workers.boosting.histograms import Rows
+from agent.logic.bundles.cell_values import EXACT_MAX
 from agent.logic.bundles.code_bundle import Classes, CodeBundle
 from agent.logic.bundles.column_kinds import DATES, EXACT, TEXT, listed_columns
 from agent.logic.training.trainer_messages import AttemptFailed
@@ -38,7 +40,8 @@ def rows_of(table: ColumnTable, trees: Trees) -> Rows:
     """Return the rows that have a target.
 
     Raises:
-        AttemptFailed: a column is missing, or holds no numbers. Other sites learn only names that the job has.
+        AttemptFailed: a column is missing, or holds no numbers that trees can take. Other sites learn only names that
+            the job has.
         ColumnUnclear: the meaning of its cells cannot be decided.
     """
     names = (*trees.features, trees.target)
@@ -58,12 +61,23 @@ def rows_of(table: ColumnTable, trees: Trees) -> Rows:
         mend = "list their values under classes in the job file" if are_texts else "leave them out"
         what = f"there are no numbers in the {listed_columns(unfit)}; {mend}"
         raise AttemptFailed(what, summary=what, cause="code")
-    *inputs, targets = map(np.asarray, columns)
+    *inputs, targets = arrays = [*map(np.asarray, columns)]
+    if rounded := [name for name, array in zip(names, arrays, strict=True) if _has_rounded_integers(array)]:
+        mend = 'leave it out, list its values under classes, or accept the rounding with the type "float32"'
+        what = f"trees would round the integers in the {listed_columns(rounded)}, which are beyond 2^53; {mend}"
+        raise AttemptFailed(what, summary=what, cause="code")
     is_known = np.abs(targets) <= np.finfo(np.float32).max
     if trees.target_classes:
         is_known = targets < len(trees.target_classes)
     features = np.stack([array[is_known] for array in inputs], dtype=np.float64)
     return Rows(features, targets[is_known].astype(np.float64))
+
+
+def _has_rounded_integers(array: NDArray[Any]) -> bool:
+    """Whether float64 changes one. Python compares an integer with a float exactly, unlike numpy."""
+    if array.dtype != np.int64:
+        return False
+    return any(number != float(number) for number in array[np.abs(array) > EXACT_MAX].tolist())
 
 
 def separators_of(alarms: Sequence[TaughtAlarm], trees: Trees) -> dict[str, list[float]]:

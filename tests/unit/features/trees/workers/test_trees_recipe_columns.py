@@ -11,7 +11,7 @@ from scipy.special import softmax
 from sklearn.metrics import log_loss
 
 from agent.features.trees.workers.boosting.forest import Forest
-from agent.logic.training.trainer_messages import CheckRequest, EvaluateRequest
+from agent.logic.training.trainer_messages import AttemptFailed, CheckRequest, EvaluateRequest
 from tests.effort import PROVES
 from tests.unit.features.trees.workers.test_trees_recipe import sites_of, slope, tensors_of
 from tests.unit.features.trees.workers.trees_bench import Sites, ask, outputs_of
@@ -90,7 +90,8 @@ def test_a_target_is_fitted_whatever_its_offset_and_scale(offset: float, step: f
         pytest.param(slope(900)["x"], 2, np.float32, id="measurements"),
         pytest.param(np.arange(900) % 2 * np.arange(900) / 10, 2, np.float32, id="half are zero"),
         pytest.param(202_401 + np.arange(900) % 12, 3, np.float32, id="periods"),
-        pytest.param(1_700_000_000 + 35_017 * np.arange(900), 2, np.float32, id="times of a year"),
+        pytest.param(1_700_000_000 + 35_017 * np.arange(900), 2, np.float64, id="times of a year"),
+        pytest.param(np.r_[np.arange(880), 20_240_100 + np.arange(20) // 19], 2, np.float64, id="one long code"),
         pytest.param(20_240_101 + np.arange(900) % 31, 4, np.float64, id="days of a month"),
     ],
 )
@@ -98,6 +99,13 @@ def test_only_columns_that_need_them_cost_more_rounds_or_float64(x, rounds: int,
     sites = sites_of(tmp_path, {"x": x, "y": np.arange(900)}, trees={}, rounds=10)
     forest = Forest(sites.job.trees, tensors_of(sites.train()))
     assert (10 - forest.count, forest.input_type) == (rounds, real)
+
+
+@pytest.mark.parametrize("name", ["x", "y"])
+def test_integers_that_float64_would_merge_are_refused(name: str, tmp_path: Path) -> None:
+    columns = {"x": np.arange(300), "y": np.arange(300)} | {name: 89_430_100_000_000_000 + np.arange(300) % 2}
+    with pytest.raises(AttemptFailed, match=f"would round the integers in the column '{name}'"):
+        sites_of(tmp_path, columns, types={name: "int64"}).train()
 
 
 def test_bins_take_no_more_rounds_than_patience_allows(tmp_path: Path) -> None:
