@@ -73,11 +73,11 @@ def repeats_names(row: Sequence[str], layout: Layout) -> bool:
 
 
 def fit_row(row: list[str], width: int) -> bool:
-    """Give a row the table's width, unless that loses text. Spreadsheets leave out empty last cells, or add some."""
-    if len(row) < width:
-        row += [""] * (width - len(row))
-    elif len(row) > width and is_blank(row[width:]):
-        del row[width:]
+    """Give a row the table's width, unless it has more cells. Spreadsheets leave out empty last cells.
+
+    A further cell may be empty only because a separator inside another has shifted the rest.
+    """
+    row += [""] * (width - len(row))
     return len(row) == width
 
 

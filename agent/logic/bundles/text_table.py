@@ -27,7 +27,9 @@ from agent.logic.bundles.total_rows import ends_with_named_total, is_name_of_tot
 FOOTER_GAPS_MIN: Final = 3
 """The empty cells beside a note. With fewer, it may well be a row whose other values are missing."""
 _PHRASE: Final = re.compile(r"[^\W\d]:? \w")
-_QUOTE_IT: Final = "put a cell that contains the separator in double quotes"
+_QUOTE_IT: Final = (
+    "put a cell that contains the separator in double quotes; end a row with a separator only if the names do"
+)
 
 
 class TextTable(Struct):
@@ -80,10 +82,11 @@ def read_table(text: str, source: object, layout: Layout, *, is_positional: bool
     except csv.Error as error:
         raise UsageError(f"line {line + 1} of {source} cannot be read", why=str(error)) from None
 
+    if is_positional and not is_one_column:
+        _drop_footer(rows, lines)
+        _drop_empty_end(rows, lines)
+    _drop_final_separators(rows, layout)
     if is_positional:
-        if not is_one_column:
-            _drop_footer(rows, lines)
-            _drop_empty_end(rows, lines)
         _check_widths(rows, lines, layout, source)
     for line, row in zip(lines, rows, strict=True):
         if not is_positional and any(_has_row(cell, len(layout.names)) for cell in row if "\n" in cell):
@@ -134,13 +137,18 @@ def _drop_empty_end(rows: list[list[str]], lines: list[int]) -> None:
         lines.pop()
 
 
-def _check_widths(rows: Sequence[Sequence[str]], lines: Sequence[int], layout: Layout, source: object) -> None:
-    """Allow one separator more or less at the end only if every row has it; otherwise cells may have shifted."""
+def _drop_final_separators(rows: Sequence[list[str]], layout: Layout) -> None:
+    """Leave out a separator that ends every row, but no comma: ``61,5,`` may be 61.5 and an empty last column."""
     width = len(layout.names)
-    widths = set(map(len, rows))
-    if widths == {width + 1} and is_blank(row[-1] for row in rows):
-        return
-    if widths == {width - 1} and not layout.names[-1].strip():
+    if layout.separator != "," and all(len(row) == width + 1 and not row[-1].strip() for row in rows):
+        for row in rows:
+            row.pop()
+
+
+def _check_widths(rows: Sequence[Sequence[str]], lines: Sequence[int], layout: Layout, source: object) -> None:
+    """Allow one separator less at the end only if every row lacks it; otherwise cells may have shifted."""
+    width = len(layout.names)
+    if set(map(len, rows)) == {width - 1} and not layout.names[-1].strip():
         return
     for line, row in zip(lines, rows, strict=True):
         if len(row) != width:
