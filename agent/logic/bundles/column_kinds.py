@@ -27,6 +27,7 @@ SERIAL_DATES, SPELLINGS, OTHER_FILES = "serial dates", "spellings", "other files
 DAMAGED_FILES: Final = "damaged files"
 THOUSANDS: Final = "thousands"
 UNKNOWN_CELLS: Final = "unknown cells"
+MIXED_ZONES: Final = "mixed zones"
 FLOAT32_EXACT_MAX: Final = 1 << 24
 """float32 holds all integers up to this one."""
 TYPE_NEEDED: Final = "TypeNeeded"
@@ -47,6 +48,10 @@ _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
     ),
     UNKNOWN_CELLS: (
         "it has errors such as #DIV/0!, or formulas that were never calculated; mend and save it in a spreadsheet",
+        "",
+    ),
+    MIXED_ZONES: (
+        "only some of its times have a zone, which shifts them against the others; write all with a zone, or none",
         "",
     ),
     OTHER_FILES: ("files of other formats in its directory are left out; convert those that are samples", ""),

@@ -43,11 +43,13 @@ class Notation(IntFlag):
     NO_SHARES = 4096
     """They had numbers well above 1, so ``35 %`` may mean 35."""
     NO_ZONE = 8192
-    """Most of its dates or times name no zone."""
+    """Some of its dates or times name no zone."""
     UTC = 16384
     OFFSETS = 32768
-    """This and the one before: most name a zone, which is always UTC, or not always."""
+    """This and the one before: some name a zone, which is always UTC, or not always."""
     ZONES = NO_ZONE | UTC | OFFSETS
+    REFUSES_ROUNDING = 65536
+    """It becomes float32 although the job names no type, so an integer or a time that would change is refused."""
 
 
 NUMBER_RIVALS: Final = (POINT, COMMA)
@@ -102,9 +104,15 @@ def describe_zones(parts: Iterable[str], count: int) -> Notation:
     zones = Counter[str]()
     for part in parts:
         zones.update(_ZONE.findall(plain(part)))
-    if 2 * zones.total() <= count:
-        return Notation.NO_ZONE
-    return Notation.OFFSETS if any(re.search("[1-9]", zone) for zone in zones) else Notation.UTC
+    notation = Notation.NO_ZONE if zones.total() < count else Notation.NONE
+    if zones:
+        notation |= Notation.OFFSETS if any(re.search("[1-9]", zone) for zone in zones) else Notation.UTC
+    return notation
+
+
+def has_mixed_zones(notation: int) -> bool:
+    """Whether only some times have a zone. Those are converted to UTC, and so are shifted against the others."""
+    return bool(notation & Notation.NO_ZONE and notation & (Notation.UTC | Notation.OFFSETS))
 
 
 def unite_notations(notations: Collection[int]) -> int:

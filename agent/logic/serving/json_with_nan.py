@@ -10,11 +10,14 @@ Source: RapidJSON, ``kParseNanAndInfFlag`` and ``kWriteNanAndInfFlag``, which Tr
 import codecs
 import json
 import re
-from collections.abc import Callable
+from collections import Counter
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
 import orjson
+
+from agent.foundation.errors import UsageError
 
 _STRING = re.compile(rb'("(?:[^"\\]|\\.)*+"?)', re.DOTALL)
 """An unterminated string matches to the end of the text, so the search stays linear."""
@@ -22,6 +25,7 @@ _SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
 _LONE_SURROGATE = re.compile(
     rb"\\ud(?:[89ab][0-9a-f]{2}(?!\\ud[c-f])|(?<!\\ud[89ab][0-9a-f]{2}\\ud)[c-f][0-9a-f]{2})", re.IGNORECASE
 )
+_ESCAPED_COLON = re.compile(rb"\\u003[aA]")
 _NUMBER_SHAPES = bytes.maketrans(b"123456789E+", b"000000000e0")
 _LONG_FLOATS = (b"0" * 16 + b".", b"0" * 15 + b"e0")
 LONE_SURROGATES_MAX = 100_000
@@ -51,6 +55,34 @@ def read_json(text: bytes | memoryview) -> Any:
         raise ValueError("it is nested too deep") from None
 
 
+def refuse_repeated_keys(text: bytes, value: Any) -> None:
+    """Raise ``UsageError`` if an object has a key twice; ``value`` was read from ``text``, and has only the last.
+
+    Each key has a colon, so counting colons spares nearly all texts a second, much slower parser.
+    """
+    colons = text.count(b":")
+    if not colons or colons == _count_outer_keys(value):
+        return
+    with suppress(orjson.JSONEncodeError):  # it is nested too deep, or has a very long integer
+        if colons == orjson.dumps(value).count(b":") and not _ESCAPED_COLON.search(text):
+            return
+    _read_with(text, object_pairs_hook=_refuse_repeated)
+
+
+def _count_outer_keys(value: Any) -> int:
+    if isinstance(value, list):
+        return sum(map(len, value)) if {*map(type, value)} == {dict} else 0
+    return len(value) if isinstance(value, dict) else 0
+
+
+def _refuse_repeated(pairs: list[tuple[str, Any]]) -> None:
+    if len(dict(pairs)) < len(pairs):
+        ((key, _),) = Counter(key for key, _ in pairs).most_common(1)
+        raise UsageError(
+            f"the JSON has the key {key!r:.80} twice", why="either value may be meant", mend="send each key once"
+        )
+
+
 def may_have_long_floats(text: bytes) -> bool:
     """Whether a text may have a whole number above 2^53 with a point or an exponent."""
     shapes = text.translate(_NUMBER_SHAPES)
@@ -59,7 +91,7 @@ def may_have_long_floats(text: bytes) -> bool:
 
 def read_long_integers(text: bytes) -> Any:
     """As ``read_json``, but such a number becomes an integer if a float would change it."""
-    return _read_with(text, _keep_long_integer)
+    return _read_with(text, parse_float=_keep_long_integer)
 
 
 def _keep_long_integer(written: str) -> float | int:
@@ -77,12 +109,12 @@ def read_exactly(text: bytes | memoryview) -> Any:
     Raises:
         ValueError: the text is not JSON, or a number has thousands of digits.
     """
-    return _read_with(bytes(text), Decimal)
+    return _read_with(bytes(text), parse_float=Decimal)
 
 
-def _read_with(text: bytes, parse_float: Callable[[str], Any]) -> Any:
+def _read_with(text: bytes, **hooks: Any) -> Any:
     try:
-        return json.loads(_spelled(_well_formed(text)), parse_float=parse_float)
+        return json.loads(_spelled(_well_formed(text)), **hooks)
     except RecursionError:
         raise ValueError("it is nested too deep") from None
 

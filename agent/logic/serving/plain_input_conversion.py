@@ -31,7 +31,7 @@ from agent.logic.serving.form_data import MULTIPART, URLENCODED, FormField, read
 from agent.logic.serving.input_file_type_detection import WAV, describe, may_be_image, recognize, text_of
 from agent.logic.serving.json_size_limits import bytes_outside_strings, check_tensor_json_size
 from agent.logic.serving.json_tensor_validation import check_long_integers, flat_values
-from agent.logic.serving.json_with_nan import has_named_numbers, read_json, write_json
+from agent.logic.serving.json_with_nan import has_named_numbers, read_json, refuse_repeated_keys, write_json
 from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
 from agent.logic.serving.python_function_signature import Kind, at_index, kinds_of, list_length
 
@@ -257,6 +257,7 @@ def _read_json(
         return None
     try:
         value = parsed_json(body)
+        refuse_repeated_keys(body, value)
     except ValueError as error:
         if is_json:
             raise UsageError("the body is not JSON", why=str(error)) from None

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 
 from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.column_kinds import DATES, DEEP, EMPTY, IMAGES, NUMBERS, TEXT, listed_columns, toml_key
+from agent.logic.bundles.notation import Notation, has_mixed_zones
 from agent.wire.data_report import ColumnInfo
 
 
@@ -87,7 +88,7 @@ def _of_order(own: Sequence[str], usual: Sequence[str]) -> Difference | None:
 def _of_kinds(own: ColumnInfo, usual: ColumnInfo) -> Difference | None:
     kinds = {own.kind, usual.kind}
     if len(kinds) == 1:
-        return None
+        return _of_zones(own, usual)
     text = f"has {own.kind} in column {own.name!r} where other sites have {usual.kind}"
     if EMPTY in kinds:
         return Difference(text, is_harmful=TEXT in kinds)
@@ -97,3 +98,11 @@ def _of_kinds(own: ColumnInfo, usual: ColumnInfo) -> Difference | None:
     wanted = "rgb" if are_images else "excel_date" if kinds == {DATES, NUMBERS} else "text"
     remedy = f'correct the data, or set types = {{ {toml_key(own.name)} = "{wanted}" }}'
     return Difference(f"{text}; {remedy}", is_harmful=not are_images)
+
+
+def _of_zones(own: ColumnInfo, usual: ColumnInfo) -> Difference | None:
+    if not has_mixed_zones(own.notation | usual.notation) or any(map(has_mixed_zones, (own.notation, usual.notation))):
+        return None  # a job that has begun with both kinds of times goes on
+    here, there = ("without", "with") if own.notation & Notation.NO_ZONE else ("with", "without")
+    text = f"has times {here} a zone in column {own.name!r} where other sites have times {there} one"
+    return Difference(f"{text}; write them alike at all sites", is_harmful=True)

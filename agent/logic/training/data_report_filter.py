@@ -88,4 +88,5 @@ def _told_notation(column: ColumnInfo, policy: EgressPolicy) -> int:
     if not (policy.has_noise or policy.has_secure_sum) or column.notation & Notation.STATED:
         return column.notation
     zones = 0 if policy.has_noise else column.notation & Notation.ZONES
-    return int(Notation.UNKNOWN | zones) if column.kind in (NUMBERS, DATES, EMPTY) else 0
+    of_job = column.notation & Notation.REFUSES_ROUNDING  # it depends on no cell
+    return int(Notation.UNKNOWN | zones | of_job) if column.kind in (NUMBERS, DATES, EMPTY) else 0

@@ -84,7 +84,7 @@ class HeldOutRows:
             return cell
         moment = _EPOCH + timedelta(milliseconds=round(cell * 86_400_000))
         written = moment.isoformat()
-        return written if name.casefold() in self._zoned else written.removesuffix("T00:00:00+00:00")
+        return written if name.casefold() in self._zoned else written.removesuffix("+00:00").removesuffix("T00:00:00")
 
     def element(self, name: str, row: int) -> Any:
         """A cell for a tensor, as in training: a date is days since 1970, and a missing number NaN."""

@@ -5,15 +5,26 @@ job that reads such a column is refused until it names the type.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 import numpy as np
 from numpy.typing import NDArray
 
 from agent.logic.bundles.cell_values import END
 from agent.logic.bundles.code_failure_location import CodeFault
-from agent.logic.bundles.column_kinds import FLOAT32_EXACT_MAX, TYPE_NEEDED, describe_needed_type, explain_caveat
-from agent.wire.data_report import NAME_CHARS_MAX
+from agent.logic.bundles.column_kinds import (
+    DATES,
+    EMPTY,
+    FLOAT32_EXACT_MAX,
+    NUMBERS,
+    TYPE_NEEDED,
+    column_name,
+    describe_needed_type,
+    explain_caveat,
+)
+from agent.logic.bundles.notation import Notation
+from agent.wire.data_report import NAME_CHARS_MAX, ColumnInfo
 from agent.workers.data.column_buffer import Part
 from agent.workers.data.column_table import ColumnUnclear
 
@@ -46,6 +57,17 @@ class TypeNeeded(ColumnUnclear):
         why, mend = explain_caveat(caveat, name)
         super().__init__(f"cannot read column {name!r} in {place}", why=why, mend=mend)
         self.summary, self.fault = describe_needed_type(name), CodeFault(TYPE_NEEDED, name[:NAME_CHARS_MAX])
+
+
+def mark_unrounded(columns: Iterable[ColumnInfo], typed: Iterable[str]) -> list[ColumnInfo]:
+    """Have the model refuse in a request what the job refuses in its data; ``typed``: the columns that it names."""
+    named = {*map(column_name, typed)}
+    return [
+        replace(column, notation=int(column.notation | Notation.REFUSES_ROUNDING))
+        if column.kind in (NUMBERS, DATES, EMPTY) and column.name not in named
+        else column
+        for column in columns
+    ]
 
 
 def find_long(numbers: NDArray[np.float64], *, is_date: bool) -> NDArray[np.bool_]:

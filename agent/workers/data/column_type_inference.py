@@ -32,6 +32,7 @@ from agent.logic.bundles.column_kinds import (
     EMPTY,
     EXACT,
     FRACTIONS,
+    MIXED_ZONES,
     NUMBERS,
     SERIAL_DATES,
     SPELLINGS,
@@ -51,6 +52,7 @@ from agent.logic.bundles.notation import (
     contradicts,
     describe_reading,
     describe_zones,
+    has_mixed_zones,
     select_readings,
 )
 from agent.logic.bundles.number_and_date_parsing import (
@@ -65,6 +67,7 @@ from agent.logic.bundles.number_and_date_parsing import (
     find_readings,
 )
 from agent.logic.bundles.total_rows import ends_with_bare_total, ends_with_named_total, is_name_of_total
+from agent.wire.internal.collected_data import LABELLED
 from agent.workers.data.column_buffer import Cells, Part, format_number
 from agent.workers.data.column_caveats import TypeNeeded, are_merged, differ_in_zeros, find_long, may_be_serial_dates
 from agent.workers.data.column_table import ColumnUnclear
@@ -173,6 +176,8 @@ def _infer_column(
         typed = replace(typed, kind=DATES if column.wanted.endswith("date") else NUMBERS)
     if not is_lenient and _are_thousands_doubtful(column, readings, chosen):
         typed = _refuse(typed, column.name, column.cells.source, THOUSANDS)
+    if has_mixed_zones(typed.notation):
+        typed = _refuse(typed, column.name, column.cells.source, MIXED_ZONES)
     return _note_stated(typed, column.cells, is_lenient=is_lenient)
 
 
@@ -321,8 +326,16 @@ def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) 
         typed = _as_floats(column, kind, numbers, exact)
     notation = _find_notation(column, readings)
     if kind == DATES and not column.is_lenient:
-        notation |= describe_zones((part for part in column.parts if isinstance(part, str)), int(is_known.sum()))
+        notation |= _find_zones(column, int(is_known.sum()))
     return replace(typed, ranks=_rank(column, exact, time_column), notation=int(notation))
+
+
+def _find_zones(column: _Source, count: int) -> Notation:
+    zones = describe_zones((part for part in column.parts if isinstance(part, str)), count)
+    # The samples that release 0.6 has stored have +00:00 after every time, also after a local one.
+    if column.cells.source == LABELLED and zones == Notation.NO_ZONE | Notation.UTC:
+        return Notation.NO_ZONE
+    return zones
 
 
 def _rank(column: _Source, exact: NDArray[Any], time_column: str) -> torch.Tensor | None:

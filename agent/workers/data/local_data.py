@@ -32,6 +32,7 @@ from agent.logic.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
 from agent.wire.internal.collected_data import PICTURES_PERSONS
 from agent.workers.data.column_buffer import Cells
+from agent.workers.data.column_caveats import mark_unrounded
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.column_type_inference import Typed, columns_of, drop_total, written_cells
 from agent.workers.data.delimited_text import read_delimited
@@ -385,6 +386,7 @@ def _file_tables(
     rows = job_rows.split(first_split, groups=groups, is_by_time=bool(time_column) and groups is None)
     if of_job and not of_job.may_round:
         columns |= _find_refused(columns, has_trained=of_job.has_trained)
+        infos = mark_unrounded(infos, types)
     parts = _move_into_parts(columns, rows)
     tables = ColumnTable(parts[0], len(rows[0]), infos, skipped), ColumnTable(parts[1], len(rows[1]), infos)
     _note_persons(tables, rows, persons, is_by_person=is_by_person)

@@ -15,7 +15,7 @@ from agent.logic.datasets.index import decode_index
 from agent.logic.training.shard_selection import INDEX_FILE, shard_file
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_buffer import Cell, Cells
-from agent.workers.data.column_caveats import TypeNeeded
+from agent.workers.data.column_caveats import TypeNeeded, mark_unrounded
 from agent.workers.data.column_table import ColumnTable, Reads
 from agent.workers.data.column_type_inference import Typed, columns_of
 from agent.workers.data.shard_formats import Columns, ShardColumn, ShardReader
@@ -59,6 +59,8 @@ class SharedTables:
             ColumnInfo(name, column.kind, column.caveat, notation=int(column.notation & Notation.ZONES))
             for name, column in sorted(columns.items())
         ]
+        if self._refuses_rounding:
+            infos = mark_unrounded(infos, self._types)
         stored = {name: column.values for name, column in columns.items()}
         table = ColumnTable(stored, len(sample_ids), infos, sample_ids=torch.tensor(sample_ids, dtype=torch.int64))
         table.place = lambda row: f"sample {sample_ids[row]}"

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from agent.logic.bundles.notation import Notation
+from agent.logic.bundles.notation import Notation, has_mixed_zones
 from agent.logic.serving.named.model_names import DATE, INTEGER, NUMBER, ModelNames, fits
-from agent.logic.serving.named.spelling import WITH_ZONE, WITHOUT_ZONE
+from agent.logic.serving.named.spelling import IN_UTC, WITH_ZONE, WITHOUT_ZONE
 from agent.wire.data_report import ColumnInfo
 
 
@@ -28,6 +28,8 @@ def add_notations(names: ModelNames, reported: Sequence[ColumnInfo]) -> ModelNam
 
 def _choose_zone(notation: int) -> str:
     """Training converts only times with a zone to UTC, so requests may have offsets only if the rows had zones."""
-    if notation & Notation.NO_ZONE or not notation & Notation.ZONES:
+    if has_mixed_zones(notation) or not notation & Notation.ZONES:
+        return ""
+    if notation & Notation.NO_ZONE:
         return WITHOUT_ZONE
-    return WITH_ZONE if notation & Notation.OFFSETS else ""
+    return WITH_ZONE if notation & Notation.OFFSETS else IN_UTC

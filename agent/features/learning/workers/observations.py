@@ -177,7 +177,7 @@ def _named_row(row: Row, columns: tuple[Column, ...]) -> Input:
         elif column.type == CLASS:
             cell = column.classes[cell]
         elif column.type == DATE:
-            cell = (EPOCH + timedelta(milliseconds=round(cell * 86_400_000))).isoformat()
+            cell = column.spelling.write_time(EPOCH + timedelta(milliseconds=round(cell * 86_400_000)))
         cells[column.name] = cell
     return cells
 

@@ -288,7 +288,8 @@ def list_records(form: InputForm, frame: Any) -> list[Record]:
 
 
 def _make_up_cell(column: InputColumn) -> Any:
-    return next(iter(column.categories), {TEXT: "text", DATE: "2024-01-15T00:00Z"}.get(column.type, 1.0))
+    usual = {TEXT: "text", DATE: column.spelling.write_day("2024-01-15")}
+    return next(iter(column.categories), usual.get(column.type, 1.0))
 
 
 def _write_cell(column: InputColumn, cell: Any) -> Any:

@@ -23,7 +23,7 @@ from agent.foundation.errors import UsageError
 from agent.logic.bundles.cell_values import OTHERS
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, TEXT, Column, ModelNames, Term
-from agent.logic.serving.named.spelling import UNKNOWN_SPELLING, Spelling, read_spelling
+from agent.logic.serving.named.spelling import IN_UTC, UNKNOWN_SPELLING, Spelling, read_spelling
 
 # What holds the rows.
 FRAME: Final = "frame"
@@ -86,7 +86,10 @@ class InputColumn:
 
     def add_spelling(self, column: Column) -> Column:
         """Tell a column of the model's note how the user's rows write it."""
-        return replace(column, notation=self.notation, spelling=self.spelling)
+        spelling = self.spelling
+        if self.type == DATE and not spelling.zone:  # a stored layout names only the other two
+            spelling = replace(spelling, zone=IN_UTC)
+        return replace(column, notation=self.notation, spelling=spelling)
 
     def _describe_type(self) -> Column:
         name = column_name(self.name)

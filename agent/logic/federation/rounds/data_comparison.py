@@ -13,7 +13,7 @@ from dataclasses import replace
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.bundles.column_kinds import IDLE_GPU, ROWS_CHANGED, caveat_warnings, gpu_warning, unused_rows_warning
-from agent.logic.bundles.notation import unite_notations
+from agent.logic.bundles.notation import Notation, unite_notations
 from agent.logic.training.code_report_filter import MAYBE_FITTED_TO_BATCH
 from agent.logic.training.column_differences import Difference, cause_of_failure, difference
 from agent.wire.data_report import (
@@ -166,7 +166,7 @@ class DataComparison:
         number = self._numbers.get(columns)
         if number is None:
             # Sites that only write their numbers differently have the same columns.
-            compared = tuple(replace(column, notation=0) for column in columns)
+            compared = tuple(replace(column, notation=int(column.notation & Notation.ZONES)) for column in columns)
             number = self._numbers.setdefault(compared, len(self._lists))
             self._numbers[columns] = number
             if number == len(self._lists):

@@ -20,7 +20,7 @@ from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.datatypes import ARRAY_CODES
 from agent.logic.serving.error_responses import TooLarge
 from agent.logic.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
-from agent.logic.serving.json_with_nan import may_have_long_floats, read_json, read_long_integers
+from agent.logic.serving.json_with_nan import may_have_long_floats, read_json, read_long_integers, refuse_repeated_keys
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.answer_columns import AnswerColumns, first_answer, write_answers
 from agent.logic.serving.named.answers import (
@@ -397,11 +397,13 @@ class _Body:
         if not body or (self._only and not is_json and not is_structured):
             return _NO_JSON
         try:
-            return parse_cells(body, self._names)
+            value = parse_cells(body, self._names)
+            refuse_repeated_keys(body, value)
         except ValueError as error:
             if is_json or (is_structured and not self._only):
                 raise UsageError("the body is not JSON", why=str(error)) from None
             return _NO_JSON
+        return value
 
     def _of_json(self, value: Any) -> Given | None:
         if self._is_tensor(value) or (isinstance(value, dict) and self._are_tensors(value)):

@@ -16,6 +16,7 @@ import orjson
 from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.cell_values import OTHERS, ClassNumbers, composed
+from agent.logic.bundles.notation import Notation
 from agent.logic.serving.model_signature import Signature, signature_of_metadata
 from agent.logic.serving.named.spelling import UNKNOWN_SPELLING, Spelling, read_spelling
 
@@ -64,6 +65,11 @@ class Column:
     may_be_infinite: bool = False
     """A number of any size is passed on, because the model's own library judges it."""
     spelling: Spelling = UNKNOWN_SPELLING
+
+    @cached_property
+    def refuses_rounding(self) -> bool:
+        """See ``Notation.REFUSES_ROUNDING``."""
+        return bool(self.notation & Notation.REFUSES_ROUNDING)
 
     @cached_property
     def exact_numbers(self) -> Mapping[str, int]:
@@ -231,6 +237,11 @@ class ModelNames:
     def column_types(self) -> frozenset[str]:
         """The types that occur among the ``columns``."""
         return frozenset(column.type for column in self.columns)
+
+    @cached_property
+    def refuses_rounding(self) -> bool:
+        """Whether one of the ``columns`` does."""
+        return any(column.refuses_rounding for column in self.columns)
 
     @cached_property
     def text_inputs(self) -> frozenset[str]:

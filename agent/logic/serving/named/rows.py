@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.cell_values import OTHERS, composed
-from agent.logic.bundles.column_kinds import column_name
+from agent.logic.bundles.column_kinds import FLOAT32_EXACT_MAX, column_name, toml_key
 from agent.logic.bundles.column_values import ValueReader
 from agent.logic.bundles.number_and_date_parsing import count_days
 from agent.logic.serving.input_file_type_detection import describe, may_be_image, text_of
@@ -31,7 +31,7 @@ from agent.logic.serving.named.model_names import (
     ModelNames,
 )
 from agent.logic.serving.named.spelling import WITH_ZONE, WITHOUT_ZONE
-from agent.logic.serving.named.written_cells import read_written
+from agent.logic.serving.named.written_cells import read_written, refuse_shortened_code
 from agent.logic.serving.plain_input_conversion import file_in_json
 
 Row: TypeAlias = dict[str, Cell | bytes]
@@ -41,14 +41,18 @@ NAMES_SHOWN: Final = 30
 SHOWN_CHARS: Final = 40
 FLOAT32_MAX: Final = 3.4e38
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+MILLISECOND: Final = 1 / 86_400_000
+"""In days."""
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 """JSON can encode half of a surrogate pair, which UTF-8 cannot."""
 _IS_HUGE: Final = bytes(byte & 0x7F >= struct.pack(">d", FLOAT32_MAX)[0] for byte in range(256))
 """By the highest byte of a float64: 1 if it may be NaN or beyond ``FLOAT32_MAX``."""
+_IS_LARGE: Final = bytes(byte & 0x7F >= struct.pack(">d", FLOAT32_EXACT_MAX)[0] for byte in range(256))
+"""Likewise for ``FLOAT32_EXACT_MAX``."""
 _EXPECTED: Final = {
     NUMBER: "a number",
     INTEGER: "a whole number",
-    DATE: "a date such as 2024-12-31 or 2024-12-31T23:59:00Z",
+    DATE: "a date such as 2024-12-31 or 2024-12-31T23:59:00",
     TEXT: "a text",
     IMAGE: "an image file (in JSON as base64)",
 }
@@ -60,6 +64,7 @@ class RowReader:
     def __init__(self, names: ModelNames) -> None:
         self._columns = names.columns_by_name
         self._types = names.column_types
+        self._refuses_rounding = names.refuses_rounding
         self._unused = {column.name for column, _ in names.unused}
         self._unread = {*names.unread}
         self._person_fields = names.person_fields
@@ -179,7 +184,7 @@ class RowReader:
             if {*names} != self._columns.keys():
                 return None
         numbers = to_matrix(given)
-        if numbers is None or 1 in _mark_huge(numbers):
+        if numbers is None or 1 in _mark_huge(numbers) or (self._refuses_rounding and _has_long(numbers)):
             return None
         return Matrix(names, numbers)
 
@@ -259,6 +264,8 @@ def _read_plain_numbers(column: Column, values: Sequence[Any]) -> Sequence[float
         if None not in values:
             return None
         return _read_plain_numbers(column, [math.nan if value is None else value for value in values])
+    if column.refuses_rounding and _has_long(numbers):
+        return None
     are_huge = _mark_huge(numbers)
     if 1 not in are_huge:
         return numbers
@@ -271,6 +278,12 @@ def _mark_huge(numbers: "array[float]") -> bytes:
     return numbers.tobytes()[7::8].translate(_IS_HUGE)
 
 
+def _has_long(numbers: "array[float]") -> bool:
+    """Whether a number lies beyond the integers that float32 holds."""
+    are_large = numbers.tobytes()[7::8].translate(_IS_LARGE)
+    return 1 in are_large and any(abs(number) > FLOAT32_EXACT_MAX for number in compress(numbers, are_large))
+
+
 def _cell(column: Column, given: Any) -> Cell | bytes:
     if column.type == IMAGE:
         return _image(column, given)
@@ -279,9 +292,11 @@ def _cell(column: Column, given: Any) -> Cell | bytes:
         value = None
     found: Cell | None = None
     if column.type == CLASS:
+        refuse_shortened_code(column, value)
         found = _class(column, value)
     elif column.type == TEXT:
         if column.is_exact:
+            refuse_shortened_code(column, value)
             value = _spell_category(column, value)
         if isinstance(value, str) and not _SURROGATE.search(value):
             found = value if column.form == "file" else composed(value).strip()
@@ -333,6 +348,8 @@ def _number(column: Column, value: Any) -> float | None:
     if not isinstance(value, int | float) or not abs(value) <= FLOAT32_MAX:
         return None
     if column.type == NUMBER:
+        if column.refuses_rounding and value % 1 == 0 and value != (rounded := _to_float32(value)):
+            raise _would_round(column, str(int(value)), "float64", f"send {rounded:.0f} if that will do")
         return float(value)
     # JSON's integers just below the range arrive as the float that equals its lower end.
     fits = abs(value) < 2**63 or (isinstance(value, int) and value == -(2**63))
@@ -344,15 +361,37 @@ def _days(column: Column, value: Any) -> float | None:
         moment = datetime.fromisoformat(value.strip())
     except (AttributeError, ValueError):
         return None
-    if column.spelling.zone == WITHOUT_ZONE and moment.utcoffset():
+    zone = column.spelling.zone
+    if zone == WITHOUT_ZONE and moment.tzinfo is not None:
+        raise UsageError(
+            f"column {column.name!r}: the model takes no time zone, given {value[:SHOWN_CHARS]!r}",
+            why="its rows had times without a zone, which may be local times",
+            mend="send the time as the clocks of those rows would show it, without Z or an offset",
+        )
+    if not zone and moment.utcoffset():
         raise UsageError(
             f"column {column.name!r}: the model takes no offset, given {value[:SHOWN_CHARS]!r}",
             why="its rows are not known to have had a zone, so a conversion to UTC could shift the time",
             mend="send the time as those rows had it, without the offset; if they did have a zone, send it in UTC",
         )
-    if column.spelling.zone == WITH_ZONE and moment.tzinfo is None:
+    if zone == WITH_ZONE and moment.tzinfo is None:
         raise _wrong(column, value, "the model was fitted on times with a zone, so add an offset such as +01:00")
-    return count_days(moment)
+    days = count_days(moment)
+    if column.refuses_rounding and abs(days - _to_float32(days)) >= MILLISECOND:
+        raise _would_round(column, repr(value[:SHOWN_CHARS]), "date", "send only the day")
+    return days
+
+
+def _to_float32(number: float) -> float:
+    return array("f", [number])[0]
+
+
+def _would_round(column: Column, shown: str, exact_type: str, mend: str) -> UsageError:
+    return UsageError(
+        f"column {column.name!r}: the model would round {shown}",
+        why="it takes the column as float32, which has seven digits",
+        mend=f'{mend}, or train with types = {{ {toml_key(column.name)} = "{exact_type}" }}',
+    )
 
 
 def _class(column: Column, value: Any) -> int | None:

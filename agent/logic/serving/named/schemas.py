@@ -9,7 +9,7 @@ from agent.logic.serving.named.model_names import DATE, IMAGE, INTEGER, NUMBER, 
 _CELLS: Final[dict[str, dict[str, Any]]] = {
     NUMBER: {"type": "number"},
     INTEGER: {"type": "integer"},
-    DATE: {"type": "string", "description": "ISO 8601, such as 2024-12-31 or 2024-12-31T23:59:00Z"},
+    DATE: {"type": "string", "description": "ISO 8601, such as 2024-12-31 or 2024-12-31T23:59:00"},
 }
 
 

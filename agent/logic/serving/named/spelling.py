@@ -2,12 +2,14 @@
 
 import re
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any, Final
 
 from agent.foundation.frozen_struct import Struct
 
 WITHOUT_ZONE: Final = "without"
 WITH_ZONE: Final = "with"
+IN_UTC: Final = "utc"
 TIME_FORMATS: Final = ("%Y-%m-%d", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%d %H:%M", "%Y-%m-%dT%H:%M")
 _WHOLE_NUMBER: Final = re.compile(r"([0-9]+)(\.0+)?")
 
@@ -38,7 +40,7 @@ class Spelling(Struct):
     has_word_classes: bool = False
     """No class has a digit, so a number is a code that was sent by mistake, and no unseen class."""
     zone: str = ""
-    """``WITHOUT_ZONE`` or ``WITH_ZONE`` if the rows may have had local times; otherwise a time without one is UTC.
+    """How the rows had their times: ``WITHOUT_ZONE``, ``WITH_ZONE`` or ``IN_UTC``; empty if that is not known.
 
     Trained models have this field too.
     """
@@ -60,6 +62,10 @@ class Spelling(Struct):
     def write_day(self, day: str) -> str:
         """Return a day such as ``2024-12-31`` in a form that the column takes."""
         return f"{day}T00:00:00Z" if self.zone == WITH_ZONE else day
+
+    def write_time(self, moment: datetime) -> str:
+        """Return a time that was counted from 1970 in UTC, with that zone only if the rows had one."""
+        return (moment if self.zone in (WITH_ZONE, IN_UTC) else moment.replace(tzinfo=None)).isoformat()
 
 
 UNKNOWN_SPELLING: Final = Spelling()

@@ -3,10 +3,11 @@
 import re
 from collections.abc import Sequence
 from datetime import datetime
+from math import inf
 from typing import Any, Final
 
 from agent.foundation.errors import UsageError
-from agent.logic.bundles.cell_values import END, OTHERS, TRUTH, composed
+from agent.logic.bundles.cell_values import END, EXACT_MAX, OTHERS, TRUTH, composed
 from agent.logic.bundles.column_values import TWO_MEANINGS, AmbiguousCell, ValueReader
 from agent.logic.bundles.notation import Notation, parse_notation
 from agent.logic.bundles.number_and_date_parsing import POINT
@@ -21,6 +22,8 @@ _SPACED_NUMBER: Final = re.compile(r"[1-9][0-9]{0,2}(?:\s[0-9]{3}){1,5}")
 _PADDED_NUMBER: Final = re.compile(r"0{1,17}([1-9][0-9]{0,17}|0)")
 _WHOLE_NUMBER: Final = re.compile(r"(0|[1-9][0-9]{0,17})(?:[.,]0)?")
 _FLOAT: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,14})(?:,[0-9]{1,15})?")
+_SHORTENED: Final = re.compile(r"\s*-?[1-9](?:[.,][0-9]{1,14})?[eE]\+0?(?:1[1-9]|[2-9][0-9])\s*")
+"""A spreadsheet shows and saves a number of twelve digits or more in this way."""
 _PARAMETER: Final = re.compile(r';\s*(decimal|dates)\s*=\s*"?([^;"\s]*)')
 
 
@@ -35,6 +38,9 @@ def read_written(column: Column, cells: Sequence[str], reader: ValueReader) -> S
     Raises:
         UsageError: a cell has two meanings.
     """
+    if column.type in (INTEGER, CLASS) and "+" in "".join(cells):  # as a number, it would look exact
+        for cell in dict.fromkeys(cells):
+            refuse_shortened_code(column, cell)
     try:
         if column.type in (NUMBER, INTEGER):
             _check_percent_signs(column, cells)
@@ -57,6 +63,23 @@ def read_written(column: Column, cells: Sequence[str], reader: ValueReader) -> S
         spellings = {cell: _respell_text(column, cell) for cell in set(cells)}
         return [spellings[cell] for cell in cells]
     return cells
+
+
+def refuse_shortened_code(column: Column, value: Any) -> None:
+    """Raise ``UsageError`` for a value such as ``8.94301E+16`` in a column of codes, unless it is a known class."""
+    if isinstance(value, str):
+        is_shortened = "+" in value and _SHORTENED.fullmatch(value) is not None
+    else:
+        is_shortened = isinstance(value, float) and EXACT_MAX < abs(value) < inf
+    if not is_shortened:
+        return
+    number = column.numbers.number(str(value))
+    if number < 0 or column.numbers.is_for_others(number):
+        raise UsageError(
+            f"column {column.name!r}: {value!r:.60} has lost digits",
+            why="spreadsheets shorten long codes in this way, and so does a conversion to float",
+            mend="send all digits; in a spreadsheet, import the column from its source as text",
+        )
 
 
 def _check_percent_signs(column: Column, cells: Sequence[str]) -> None:

@@ -93,7 +93,7 @@ def _sent(column: Column, table: ColumnTable, row: int) -> Any:
         return column.classes[int(number)]
     if math.isnan(number):
         return None
-    return (EPOCH + timedelta(days=number)).isoformat() if column.type == DATE else number
+    return column.spelling.write_time(EPOCH + timedelta(days=number)) if column.type == DATE else number
 
 
 def _picture(column: Column, table: ColumnTable, row: int) -> bytes:

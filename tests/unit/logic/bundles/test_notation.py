@@ -16,6 +16,7 @@ from agent.logic.training.egress_policy import GUARDED, EgressPolicy
 from agent.logic.training.trainer_messages import LocalData, UseReply
 from agent.wire.data_report import DataReport
 from agent.wire.messagepack_codec import pack, unpack
+from agent.workers.data.job_rows import JobRows
 from agent.workers.data.local_data import read_local_data
 from agent.workers.training.column_notations import add_notations
 from tests.unit.logic.federation.federated_site import ANNA, BERT
@@ -34,7 +35,8 @@ def report(tmp_path):
     def report_file(text, policy=GUARDED, decimal="", dates="", types=None):
         path = tmp_path / "table.csv"
         path.write_text(text)
-        table, _ = read_local_data(LocalData(str(path), notation=parse_notation(decimal, dates)), {}, types=types or {})
+        data = LocalData(str(path), notation=parse_notation(decimal, dates))
+        table, _ = read_local_data(data, {}, types=types or {}, rows=JobRows(data))
         return unpack(DataReport, pack(data_report(table.infos, UseReply((0, 1), (0, 1)), None, policy)))
 
     return report_file
@@ -102,7 +104,8 @@ def test_a_model_remembers_the_order_of_day_and_month(report):
 
 
 LOCAL, IN_UTC, IN_VIENNA = (f"x,y\n1970-01-02T12:00{zone},1\n,2" for zone in ("", "Z", "+01:00"))
-HOURS_OF_LOCAL, HOURS_OF_UTC, HOURS_OF_OFFSETS = [6, 6, None], [6, 6, 5], [None, 6, 5]
+HOURS_OF_LOCAL, HOURS_OF_UTC, HOURS_OF_OFFSETS = [6, None, None], [6, 6, 5], [None, 6, 5]
+HOURS_OF_UNKNOWN = [6, 6, None]
 
 
 def ask_hours(signature):
@@ -129,8 +132,7 @@ def ask_hours(signature):
         ([IN_VIENNA], HOURS_OF_OFFSETS),
         ([IN_VIENNA.replace("+01:00", " -0500")], HOURS_OF_OFFSETS),
         ([IN_VIENNA, IN_UTC], HOURS_OF_OFFSETS),
-        ([IN_VIENNA, LOCAL], HOURS_OF_LOCAL),
-        ([], HOURS_OF_LOCAL),
+        ([], HOURS_OF_UNKNOWN),
     ],
 )
 def test_a_time_is_never_shifted_against_the_training_data(files, hours, policy, report):
@@ -145,7 +147,58 @@ def test_a_stated_order_of_dates_does_not_hide_their_zones(report):
 def test_a_job_with_noise_learns_no_zones_and_its_model_takes_no_offset(report):
     local, zoned = (report(text, EgressPolicy(has_noise=True), types={"x": "date"}) for text in (LOCAL, IN_VIENNA))
     assert local == zoned
-    assert ask_hours(train(local, column_type="date")) == HOURS_OF_LOCAL
+    assert ask_hours(train(local, column_type="date")) == HOURS_OF_UNKNOWN
+
+
+def test_a_stored_model_that_knows_no_zones_serves_clock_times_and_shifts_none():
+    assert ask_hours(model(ModelNames((Column("x", "date"), Column("y", "number")), code="ab"))) == HOURS_OF_UNKNOWN
+
+
+@pytest.mark.parametrize(("usual", "other"), [(IN_VIENNA, LOCAL), (LOCAL, IN_UTC)])
+def test_a_site_does_not_count_if_only_its_times_have_or_lack_zones(usual, other, report):
+    rounds = Rounds()
+    rounds.offer(ANNA, report(usual, types={"x": "date"}))
+    rounds.commit()
+    rounds.offer(ANNA, report(usual, types={"x": "date"}))
+    assert rounds.offer(BERT, report(other, types={"x": "date"})) == {ANNA}
+    assert "a zone in column 'x'" in rounds.commit().warnings[0].text
+
+
+def ask_three_ways(signature, cell):
+    """Return what the model gets for a record, a list and CSV; None if it refuses to round."""
+    row, found = {"x": cell, "y": 1}, []
+    for body in json.dumps(row), json.dumps([row, row]), f"x,y\n{cell},1":
+        try:
+            found.append(ask(signature, body))
+        except UsageError as error:
+            if "would round" not in error.what:
+                raise
+            found.append(None)
+    return found
+
+
+@pytest.mark.parametrize("policy", [GUARDED, EgressPolicy(has_secure_sum=True), EgressPolicy(has_noise=True)])
+@pytest.mark.parametrize(
+    ("kind", "trained", "cell", "value"),
+    [
+        ("number", "5", 2**24 + 1, None),
+        ("number", "5", -(2**24) - 1, None),
+        ("number", "5", 2**60 + 1, None),
+        ("number", "5", 2**24 + 2, 2**24 + 2),
+        ("number", "5", 200_000.1, 200_000.1),
+        ("date", "2024-12-30", "2024-12-31T23:59", None),
+        ("date", "2024-12-30", "2024-12-31T12:00", 20088.5),
+    ],
+)
+def test_a_request_is_not_rounded_for_a_column_without_a_type(kind, trained, cell, value, policy, report):
+    signature = train(report(f"x,y\n{trained},1\n{trained},2", policy), column_type=kind)
+    assert ask_three_ways(signature, cell) == [value] * 3
+
+
+def test_a_job_that_names_float32_and_a_stored_model_accept_the_rounding(report):
+    stored = model(ModelNames((Column("x", "number"), Column("y", "number")), code="ab"))
+    for signature in stored, train(report(WHOLE, types={"X": "float32"})):
+        assert ask_three_ways(signature, 2**24 + 1) == [2**24 + 1] * 3
 
 
 def test_the_example_request_of_a_model_that_needs_offsets_is_answered(report):

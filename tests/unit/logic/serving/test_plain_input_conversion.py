@@ -282,3 +282,15 @@ def test_infinity_reaches_the_code_of_a_model() -> None:
 
     signature = read_signature(answer, "m", "1").signature
     assert infer_request(b"[-Infinity]", "application/json", signature)[0].endswith(b"[-Infinity]")
+
+
+@pytest.mark.parametrize(
+    ("signature", "body"),
+    [
+        (onnx(x=("FP32", (-1,))), '{"x": [1], "x": [2]}'),
+        (code(order="json"), '{"order": {"lines": [{"x": 1, "x": 2}]}}'),
+    ],
+)
+def test_a_repeated_key_is_refused(signature: Signature, body: str) -> None:
+    with pytest.raises(UsageError, match="the key 'x' twice"):
+        converted(signature, body, "application/json")

@@ -18,7 +18,9 @@ from PIL import Image
 
 from agent.foundation.errors import ConfigError
 from agent.logic.bundles.column_kinds import caveat_warnings
+from agent.logic.bundles.notation import Notation
 from agent.logic.training.trainer_messages import LocalData
+from agent.wire.internal.collected_data import LABELLED
 from agent.workers.data.column_caveats import TypeNeeded
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.job_rows import JobRows
@@ -319,3 +321,28 @@ def test_thousands_that_only_another_column_suggests_against_the_separator_are_t
     path.write_text(text + text.partition("\n")[2] * 9)
     tables = read_local_data(LocalData(str(path)), {}, "")
     assert [info.caveat for info in tables[0].infos if info.name == "kg"] == [caveat]
+
+
+@pytest.mark.parametrize("zone", ["Z", "+01:00"])
+@pytest.mark.parametrize("zoned", [1, 39])
+def test_a_job_is_refused_times_of_which_only_some_have_a_zone(zone: str, zoned: int, tmp_path: Path) -> None:
+    data = save(tmp_path, [time + zone * (at < zoned) for at, time in enumerate(SECONDS)])
+    table, _ = read_local_data(data, {}, types={"value": "date"}, rows=JobRows(data))
+    with pytest.raises(ColumnUnclear, match="only some of its times have a zone"):
+        table["value"]
+
+
+def test_stored_samples_that_call_local_times_utc_go_with_later_ones(tmp_path: Path) -> None:
+    written = save(tmp_path, [time + "+00:00" * (at < 30) for at, time in enumerate(SECONDS)], "jsonl")
+    data = LocalData(str(Path(written.path).rename(tmp_path / LABELLED)))
+    tables = read_local_data(data, {}, types={"value": "date"}, rows=JobRows(data))
+    assert sum(len(table["value"]) for table in tables) == 40
+    assert tables[0].infos[1].notation & Notation.ZONES == Notation.NO_ZONE
+
+
+@pytest.mark.parametrize("separator", ",;")
+def test_a_line_with_a_cell_too_many_is_refused_even_if_its_last_is_empty(separator: str, tmp_path: Path) -> None:
+    lines = ["weight,age,remark", *["70,61,x"] * 20, "70,5,61,"]
+    (path := tmp_path / "data.csv").write_text("\n".join(lines).replace(",", separator))
+    with pytest.raises(ConfigError, match=r"line 22.*it has 4 cells"):
+        read_local_data(LocalData(str(path)), {})

@@ -83,7 +83,7 @@ async def test_rows_of_a_trained_model_keep_their_names_and_its_target_column(co
     request = TappedRequest("r", "app", "m", "1", body, answer, "application/json")
     await collector.observe(read_observations(request, signature, wall_s()), signature)
     await take_feedback(collector, RecentRequests(), "app", {"id": "r", "label": "high"})
-    assert written(collector) == [{"day": "2026-03-01T10:20:30+00:00", "shop": "b", "n": None, "risk": "high"}]
+    assert written(collector) == [{"day": "2026-03-01T10:20:30", "shop": "b", "n": None, "risk": "high"}]
 
 
 async def test_jobs_get_one_column_however_versions_spell_it_and_each_row_has_its_origin(collector, tmp_path):

@@ -14,8 +14,11 @@ from agent.features.learning.workers.observations import read_observations
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_interface import language_signature
 from agent.logic.serving.model_signature import PYTHON, Signature, signature_of_metadata
+from agent.logic.serving.named.model_names import Column, ModelNames, Prediction, Term
+from agent.logic.serving.named.spelling import Spelling
 from agent.logic.serving.plain_input_conversion import infer_request
 from agent.logic.serving.python_function_signature import LISTS, read_signature
+from tests.unit.logic.serving.named.test_input_conversion import model
 
 
 def observed(function: Any, answers: list, **fields: Any) -> list[tuple[Any, Any]]:
@@ -63,3 +66,15 @@ def test_an_array_of_any_shape_is_one_row() -> None:
 def test_no_label_fits_generated_text(signature) -> None:
     with pytest.raises(UsageError, match="no label fits"):
         read_observations(TappedRequest("r", "app", "m", "1", b"{}", b"{}", ""), signature, 0)
+
+
+@pytest.mark.parametrize(
+    ("zone", "sent", "kept"),
+    [("without", "06:00", "06:00:00"), ("", "06:00Z", "06:00:00"), ("with", "06:00+01:00", "05:00:00+00:00")],
+)
+def test_a_sample_has_a_zone_only_if_the_models_rows_had_one(zone: str, sent: str, kept: str) -> None:
+    column = Column("at", "date", spelling=Spelling(zone=zone))
+    signature = model(ModelNames((column,), Prediction(0, ("no", "yes")), {"x": (Term("at"),)}))
+    body, answer = json.dumps({"at": f"2025-01-01T{sent}"}).encode(), b'{"class": "no"}'
+    request = TappedRequest("r", "app", "m", "1", body, answer, "application/json", None)
+    assert [found.input for found in read_observations(request, signature, 0)] == [{"at": f"2025-01-01T{kept}"}]

@@ -76,7 +76,10 @@ def cross(rows):
     return pd.DataFrame({"kind": rows.cover + rows.visits.astype(str), "hour": rows.when.dt.hour})
 
 
-@pytest.mark.parametrize(("zone", "other_time"), [(None, "2025-06-01T03:00+02:00"), ("Europe/Berlin", "2025-06-01")])
+@pytest.mark.parametrize(
+    ("zone", "other_time"),
+    [(None, "2025-06-01T03:00+02:00"), (None, "2025-06-01T03:00Z"), ("Europe/Berlin", "2025-06-01")],
+)
 def test_an_own_function_gets_its_cells_as_the_rows_had_them_or_none(zone, other_time):
     rows = NUMBERS.assign(cover=POLICIES.cover, when=pd.date_range("2025-06-01", periods=200, freq="h", tz=zone))
     encoder = pre.OneHotEncoder(handle_unknown="ignore")
@@ -87,6 +90,13 @@ def test_an_own_function_gets_its_cells_as_the_rows_had_them_or_none(zone, other
         served.ask(rows[:2].assign(visits=[1, None]))
     with pytest.raises(UsageError, match="a zone"):
         served.ask(rows.assign(when=other_time))
+
+
+def test_a_model_of_rows_in_utc_converts_any_offset():
+    rows = NUMBERS.assign(cover=POLICIES.cover, when=pd.date_range("2025-06-01", periods=200, freq="h", tz="UTC"))
+    model = make_pipeline(pre.FunctionTransformer(cross), pre.OneHotEncoder(), linear_model.Ridge()).fit(rows, AMOUNT)
+    in_berlin = rows.assign(when=rows.when.dt.tz_convert("Europe/Berlin"))
+    check_answers(push(model, rows=rows).ask(in_berlin.to_csv(index=False).encode()), ask_library(model, rows))
 
 
 @pytest.mark.parametrize("dtype", [bool, str, "category"])

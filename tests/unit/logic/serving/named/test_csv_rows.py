@@ -10,6 +10,7 @@ from agent.features.learning.logic.request_keys import keys_in
 from agent.foundation.errors import AtollError
 from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.named.model_names import Column, ModelNames, Term
+from agent.logic.serving.named.spelling import Spelling
 from tests.unit.logic.serving.named.test_input_conversion import CURL, ROW, TEXTS, model, numbers
 from tests.unit.logic.serving.named.test_input_conversion import TABLE as TABLE_NAMES
 
@@ -165,3 +166,47 @@ def test_a_vectorizer_takes_a_column_of_texts_up_to_its_limits():
 
 def test_lines_stay_one_text_for_a_model_of_texts():
     assert read_question(b"text\nmore", CURL, model(TEXTS)).rows == [{"text": "text\nmore"}]
+
+
+@pytest.mark.parametrize("rows", [1, 3])
+def test_an_unquoted_decimal_comma_is_refused_even_if_the_last_column_is_empty(rows):
+    with pytest.raises(AtollError, match="line 2 of the CSV has 5 cells"):
+        numbers(b"ward,day,age,bmi" + b"\neast,1970-01-03,61,5," * rows)
+
+
+@pytest.mark.parametrize(
+    "text", ["ward;day;age;bmi\neast;1970-01-03;61;5;", "ward,day,age,bmi,\neast,1970-01-03,61,5,"]
+)
+def test_a_separator_at_the_end_is_left_out_if_no_number_can_have_been_split(text):
+    assert numbers(text.encode()) == numbers(b"ward,day,age,bmi\neast,1970-01-03,61,5")
+
+
+SIM_CARDS = ("89430100000000017", "89430100000000018", "123456789012", "*")
+CODE_COLUMNS = {
+    "trained": Column("a", "class", classes=SIM_CARDS),
+    "pushed": Column("a", "class", classes=SIM_CARDS, is_exact=True),
+    "numbers": Column("a", "class", classes=SIM_CARDS, spelling=Spelling(has_number_classes=True)),
+    "texts": Column("a", "text", "file", is_exact=True),
+    "integers": Column("a", "integer"),
+}
+
+
+@pytest.mark.parametrize("kind", CODE_COLUMNS)
+@pytest.mark.parametrize("body", ["a;b\n8,94301E+16;1", "a,b\n8.94301E+16,1", "a,b\n1.23457E+11,1", "a=8.94301E%2B16"])
+def test_a_code_that_a_spreadsheet_has_shortened_is_refused(kind, body):
+    with pytest.raises(AtollError, match="has lost digits"):
+        read_question(body.encode(), CURL, model(ModelNames((CODE_COLUMNS[kind],), code="ab")))
+
+
+@pytest.mark.parametrize("kind", ["trained", "pushed", "numbers", "texts"])
+@pytest.mark.parametrize("body", ['{"a": "8,94301E+16"}', '{"a": 8.94301E+16}'])
+def test_a_shortened_code_is_refused_in_json_too(kind, body):
+    with pytest.raises(AtollError, match="has lost digits"):
+        read_question(body.encode(), CURL, model(ModelNames((CODE_COLUMNS[kind],), code="ab")))
+
+
+def test_a_known_category_or_an_amount_may_have_an_exponent():
+    assert read_code(["1E+12", "x"], "a\n1E+12") == "1E+12"
+    assert read_code(["89430100000000017"], '{"a": 89430100000000019}') == "*"
+    amounts = model(ModelNames((Column("a", "number"),), code="ab"))
+    assert read_question(b"a\n8.94301E+16", CURL, amounts).rows == [{"a": 8.94301e16}]

@@ -16,6 +16,7 @@ from agent.logic.serving.error_responses import TooLarge
 from agent.logic.serving.model_signature import Signature, TensorSpec
 from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.named.model_names import NOTE, Column, ModelNames, Prediction, Term, read_names
+from agent.logic.serving.named.spelling import Spelling
 
 JSON, CURL = "application/json", "application/x-www-form-urlencoded"
 TABLE = ModelNames(
@@ -23,7 +24,7 @@ TABLE = ModelNames(
         Column("age", "number"),
         Column("bmi", "number", may_be_missing=True),
         Column("ward", "class", classes=("1", "east")),
-        Column("day", "date"),
+        Column("day", "date", spelling=Spelling(zone="utc")),
     ),
     Prediction(0, ("no", "yes"), is_logits=True),
     {"x": (Term("bmi", 0.5, 1, missing=7), Term("age"), Term("ward", by_class=(10, 20)), Term("day"))},
@@ -164,3 +165,19 @@ def test_the_openapi_document_has_the_columns_and_classes() -> None:
     assert (row["required"], rows["items"], tensors["required"]) == ([*ROW], row, ["x"])
     answer = post["responses"]["200"]["content"][JSON]["schema"]["anyOf"][0]
     assert answer["properties"]["class"]["enum"] == ("no", "yes")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        '{"age": 1, "bmi": 2, "ward": 1, "day": "1970-01-03", "age": 3}',
+        '{"age": 1, "bmi": NaN, "ward": 1, "day": "1970-01-03T10:00", "\\u0061ge" : 3}',
+        '{"age": 1, "bmi": 2, "ward": 1, "day": "1970-01-03T10\\u003A00", "age": 3}',
+        '[{"age": 1, "bmi": 2, "ward": 1, "day": "1970-01-03", "age": 3}]',
+        '{"age": [1], "bmi": [2], "ward": [1], "day": ["1970-01-03"], "age": [3]}',
+    ],
+)
+def test_a_repeated_key_is_refused(body: str) -> None:
+    with pytest.raises(UsageError, match="the key 'age' twice"):
+        numbers(body.encode(), JSON)
+    assert numbers(body.replace('"age"', '"other"', 1).encode(), JSON)[1] == 3
