@@ -24,6 +24,7 @@ from agent.workers.data.data_use import read_for_job
 from agent.workers.job_load.load_model import LoadModel
 from agent.workers.python_models.cancellation import Interruption
 from agent.workers.training.answers.served_code import DTYPES
+from agent.workers.training.column_notations import add_notations
 from agent.workers.training.export import named_inputs
 from agent.workers.training.job_code import JobCode
 from agent.workers.training.naming import name_search
@@ -87,7 +88,8 @@ class Job:
         kinds = {dtype: DATATYPES[name] for name, dtype in DTYPES.items()}
         specs = [TensorSpec(name, kinds[tensor.dtype], (-1, *tensor.shape[1:])) for name, tensor in example.items()]
         output = TensorSpec("output", DATATYPES["FP32"], (-1,))
-        self.signature = Signature("m", "1", tuple(specs), (output,), notes=((NOTE, self.note),))
+        published = add_notations(self.names, read).written()
+        self.signature = Signature("m", "1", tuple(specs), (output,), notes=((NOTE, published),))
 
     def ask(self, body, content_type="application/json"):
         """Return the inputs that the model gets, and the answer."""
