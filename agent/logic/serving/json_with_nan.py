@@ -60,8 +60,8 @@ def refuse_repeated_keys(text: bytes, value: Any) -> None:
 
     Each key has a colon, so counting colons spares nearly all texts a second, much slower parser.
     """
-    colons = text.count(b":")
-    if not colons or colons == _count_outer_keys(value):
+    colons, keys = text.count(b":"), _count_outer_keys(value)
+    if colons == keys or text.translate(None, b" \t\r\n").count(b'":') == keys:  # times have colons too
         return
     with suppress(orjson.JSONEncodeError):  # it is nested too deep, or has a very long integer
         if colons == orjson.dumps(value).count(b":") and not _ESCAPED_COLON.search(text):
