@@ -194,8 +194,9 @@ CODE_COLUMNS = {
 @pytest.mark.parametrize("kind", CODE_COLUMNS)
 @pytest.mark.parametrize("body", ["a;b\n8,94301E+16;1", "a,b\n8.94301E+16,1", "a,b\n1.23457E+11,1", "a=8.94301E%2B16"])
 def test_a_code_that_a_spreadsheet_has_shortened_is_refused(kind, body):
+    content_type = CURL if "=" in body else "text/csv"
     with pytest.raises(AtollError, match="has lost digits"):
-        read_question(body.encode(), CURL, model(ModelNames((CODE_COLUMNS[kind],), code="ab")))
+        read_question(body.encode(), content_type, model(ModelNames((CODE_COLUMNS[kind],), code="ab")))
 
 
 @pytest.mark.parametrize("kind", ["trained", "pushed", "numbers", "texts"])
