@@ -10,7 +10,7 @@ from typing import TextIO
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client, settings
 from agent.cli.shared.csv_tables import export_table
-from agent.cli.shared.incomplete_reports import INCOMPLETE
+from agent.cli.shared.incomplete_reports import INCOMPLETE, conclude_report
 from agent.cli.shared.ledger_output import LedgerOutput
 from agent.cli.shared.output import clean, print_json, print_table, size, utc
 from agent.cli.shared.reporting import note
@@ -90,9 +90,13 @@ def accept(args: argparse.Namespace) -> int:
     site = next((site for site, member in members.items() if member.name == wanted), None)
     if site is None:
         raise NotFound(f"there is no site {wanted}", mend="atoll members lists all sites")
-    others = [site_id for site_id in members if site_id != site and members[site_id].status == "alive"]
-    accepted, silent = [], []
-    for witness in choose(site, others, WITNESSES_ASKED):
+    others = members.keys() - {site}
+    running = {other for other in others if members[other].status == "alive"}
+    # A witness that is off now raises its alarm when it is back.
+    offline = [members[other].name for other in choose(site, others, WITNESSES_ASKED) if other not in running]
+    failures = dict.fromkeys(offline, "it is offline")
+    accepted = []
+    for witness in choose(site, running, WITNESSES_ASKED):
         name = members[witness].name
         try:
             answer = SiteAsker(args, name).ask(ACCEPT_AUDIT_LOG, ACCEPT_AUDIT_LOG.arguments(site=site.hex()))
@@ -100,14 +104,15 @@ def accept(args: argparse.Namespace) -> int:
         except ConfigError:
             raise  # there is no admin key
         except AtollError as error:
-            silent.append(f"{name}: {error}")
+            failures[name] = str(error)
+    silent = [f"{name}: {why}" for name, why in failures.items()]
     if args.json:
         print_json({"site": wanted, "accepted": accepted, "silent": silent})
     else:
         print(f"accepted by {', '.join(accepted)}" if accepted else "no witness objects")
         for text in silent:
             print(f"not asked  {clean(text)}")
-    return 1 if silent and not accepted else 0
+    return conclude_report(also_lacks=failures)
 
 
 def _verify_file(args: argparse.Namespace) -> int:

@@ -49,7 +49,8 @@ def status(args: argparse.Namespace) -> int:
     pending = [row for row in found.pending if version in ("", row.version)]
     scaling = open_scaling_reports(client)
     placement = scaling.read(name)
-    files = [row for row in _read_files(client, name) if not version or row.model == args.model]
+    search = _search_files(client, name)
+    files = [row for row in search.files if not version or row.model == args.model]
     if args.json:
         print_json(
             {
@@ -60,6 +61,7 @@ def status(args: argparse.Namespace) -> int:
                 "unanswered": found.unanswered,
                 "placement": placement,
                 "files": files,
+                "files_unanswered": search.unanswered,
             }
         )
     else:
@@ -70,7 +72,8 @@ def status(args: argparse.Namespace) -> int:
             _print_engines(models)
         _print_files(files, is_detailed=bool(name))
         scaling.show(placement, is_detailed=bool(name))
-    return conclude_report([*(found.unanswered or ()), *placement.unanswered], also_lacks=placement.partial)
+    unanswered = [*(found.unanswered or ()), *placement.unanswered, *search.unanswered]
+    return conclude_report(unanswered, also_lacks=placement.partial)
 
 
 def _complete_reasons(client: AdminClient, models: list[ListedVersion]) -> None:
@@ -156,11 +159,11 @@ def _print_silent_sites(found: DownloadList) -> None:
         print(f"no progress is known of {len(found.silent) + found.not_asked} sites")
 
 
-def _read_files(client: AdminClient, model: str) -> list[FileCopies]:
+def _search_files(client: AdminClient, model: str) -> ModelFileList:
     try:
-        return list(ModelFileList.read(client.get("/1/model-files", model=model)).files)
+        return ModelFileList.read(client.get("/1/model-files", model=model))
     except NotFound:  # the agent here is older
-        return []
+        return ModelFileList()
 
 
 def _print_files(files: list[FileCopies], *, is_detailed: bool) -> None:

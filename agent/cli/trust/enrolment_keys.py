@@ -9,6 +9,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, Refused, UsageError
@@ -131,8 +132,8 @@ def list_all(args: argparse.Namespace) -> int:
                 file=sys.stderr,
             )
     if args.json:
-        print_json({"keys": cluster.keys_})
-        return 0
+        print_json({"keys": cluster.keys_, "unanswered": cluster.unanswered})
+        return conclude_report(cluster.unanswered)
     print_table(
         ("name", "state", "used", "limit", "expires", "names", "place", "machines"),
         [
@@ -150,7 +151,7 @@ def list_all(args: argparse.Namespace) -> int:
         ],
         nothing="There is no enrolment key; `atoll enrol key create` makes one.",
     )
-    return 0
+    return conclude_report(cluster.unanswered)
 
 
 def read_enrolment(client: AdminClient) -> Enrolment:

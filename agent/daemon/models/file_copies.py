@@ -12,6 +12,8 @@ from agent.daemon.core.findings import Audience, Finding
 from agent.daemon.core.site_names import NAMED_MAX, name_of
 from agent.daemon.models.holdings import ASKED_MAX, ask_which_held
 from agent.drivers.mesh.client import MeshClient
+from agent.foundation.errors import Unreachable
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import SiteId
 from agent.logic.distribution.retention import COPIES_MIN
 from agent.logic.site.models.copy_repair import LIKELY_MAX, Shortage
@@ -87,7 +89,13 @@ async def show_copies(site: Site, mesh: MeshClient, request: web.Request) -> web
                 lacks_copy=len(names) < min(COPIES_MIN, 1 + len(site.swim.members())),
             )
         )
-    return answer(ModelFileList(files=rows))
+    search = FleetAnswers[None]()
+    for other in living.keys() - held.keys():
+        if other in asked:
+            search.add(name_of(site, other), Unreachable("it does not respond"))
+        elif any(row.lacks_copy for row in rows):  # in a large cluster, a search may end once it has enough copies
+            search.not_asked.append(name_of(site, other))
+    return answer(ModelFileList(files=rows, unanswered=search.list_unanswered()))
 
 
 async def _choose_asked(site: Site, versions: Iterable[ModelVersion]) -> list[SiteId]:

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
+from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
 from agent.wire.answers.site_download import Download
 
@@ -123,6 +124,7 @@ class ModelFileList(JsonObject):
     """``GET /1/model-files``."""
 
     files: Sequence[FileCopies] = ()
+    unanswered: Sequence[Unanswered] = ()
 
 
 class RequestMetrics(JsonObject):

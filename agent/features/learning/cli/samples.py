@@ -3,12 +3,12 @@
 import argparse
 import sys
 from collections.abc import Mapping
-from contextlib import suppress
 from datetime import datetime
 
 from agent.cli.shared.browser_link import open_page
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.incomplete_reports import conclude_report
 from agent.cli.shared.ledger_output import LedgerOutput
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_unanswered
 from agent.drivers.system.feature_registry import load_part
@@ -74,15 +74,18 @@ def forget(args: argparse.Namespace) -> int:
     if warning := done.warning:
         print(f"atoll: WARNING: {clean(warning)}", file=sys.stderr)
     has_matched = done.forgotten != 0 or any((done.waiting, done.in_memory, done.forgotten_elsewhere, done.events))
+    unknown: list[str] = []
     if done.published is not None:  # a person is named, and the agent is not of an older release
         try:
             ledgers = LedgerList.read(admin_client(args).get("/1/privacy")).datasets
         except NotFound:  # its program keeps no ledgers
             ledgers = []
         done.ledger = next((ledger for ledger in ledgers if ledger.dataset == args.dataset), None)
-        # The erasure is done, so it is reported even if the agent is too old for this question, or has stopped.
-        with suppress(AtollError):
+        try:
             done.other_sites = DatasetSites.read(admin_client(args).get("/1/dataset-sites", dataset=args.dataset))
+            unknown = [site for group in done.other_sites.unanswered for site in group.sites]
+        except AtollError:  # the erasure is done, so it is reported even if the agent has stopped
+            unknown = ["the other sites"]
     own = done.own_data
     may_stay = done.unsearchable or done.unclear_events or done.similar or (own and (own.rows or not own.is_complete))
     was_found = has_matched or done.was_found
@@ -100,7 +103,7 @@ def forget(args: argparse.Namespace) -> int:
         return 0
     if not (was_found or may_stay):
         print(NOT_FOUND, file=sys.stderr if args.json else sys.stdout)
-    return int(bool(may_stay) or not was_found)
+    return conclude_report(also_lacks=unknown) or int(bool(may_stay) or not was_found)
 
 
 def release(args: argparse.Namespace) -> int:

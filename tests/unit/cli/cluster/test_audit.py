@@ -38,10 +38,12 @@ def test_the_witnesses_of_a_restored_site_accept_its_log(
     monkeypatch.setattr(site_questions, "SiteAsker", Asker)
     done = atoll("audit", "accept")
     assert sorted(asked) == [(name, "accept-audit-log", {"site": RESTORED}) for name in names]
-    assert done.code == 0
+    assert (done.code, done.err) == (1, "atoll: INCOMPLETE: this report lacks all or part of gone, rome\n")
     assert "accepted by paris" in done.out
     assert "not asked  rome" in done.out
     assert "no site nowhere" in atoll("audit", "accept", "nowhere").err
+    monkeypatch.setattr(canned, "members", lambda: [{**row, "site": RESTORED}, *others[:2]])
+    assert atoll("audit", "accept").code == 0
 
 
 @pytest.mark.parametrize("options", [(), ("--json",), ("--csv",), ("--relays-csv",)])

@@ -3,6 +3,8 @@
 import json
 from unittest.mock import Mock
 
+import pytest
+
 from agent.cli.models import status
 
 
@@ -46,3 +48,16 @@ def test_each_site_that_tells_its_context_is_shown_with_it(monkeypatch, capsys):
     assert status.status(Mock(model="m", json=False)) == 0
     rows = [line.split()[1:5] for line in capsys.readouterr().out.splitlines() if "ready" in line]
     assert rows == [["older", "ready", "-", "-"], ["tight", "ready", "12,288", "tokens"]]
+
+
+@pytest.mark.parametrize("is_json", [False, True])
+def test_a_site_that_was_not_searched_for_files_makes_the_report_incomplete(monkeypatch, capsys, is_json):
+    files = {
+        "files": [{"model": "m:1", "sites": ["hub"], "is_complete": False, "lacks_copy": True}],
+        "unanswered": [{"reason": "silent", "why": "it does not respond", "sites": ["shop"]}],
+    }
+    others = {"downloads": [], "silent": [], "not_asked": 0, "models": []}
+    client = Mock(get=lambda path, **_: files if path == "/1/model-files" else others)
+    monkeypatch.setattr(status, "admin_client", lambda _: client)
+    assert status.status(Mock(model="", json=is_json)) == 1
+    assert "INCOMPLETE: this report lacks all or part of shop" in capsys.readouterr().err

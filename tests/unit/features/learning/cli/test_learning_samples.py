@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from agent.features.learning.cli import samples
+from agent.foundation.errors import Unreachable
 
 
 @pytest.mark.parametrize("unsearchable", [0, 1])
@@ -32,3 +33,23 @@ def test_a_person_who_was_found_nowhere_does_not_look_erased(atoll, monkeypatch,
     monkeypatch.setattr(samples, "admin_client", lambda _: Mock(post=Mock(return_value=answer)))
     done = atoll("dataset", "forget", "visits", "--person", "P8", *options)
     assert (done.code, "NOT FOUND" in done.out + done.err) == (1, True)
+
+
+@pytest.mark.parametrize("options", [(), ("--json",)])
+@pytest.mark.parametrize(
+    ("other_sites", "lacking"),
+    [
+        ({"sites": []}, ""),
+        ({"sites": [], "unanswered": [{"reason": "silent", "why": "it is offline", "sites": ["depot"]}]}, "depot"),
+        (Unreachable("the agent has stopped"), "the other sites"),
+    ],
+)
+def test_an_erasure_is_incomplete_if_it_is_unknown_where_else_the_person_is(
+    atoll, monkeypatch, options, other_sites, lacking
+):
+    answer = {"forgotten": 2, "labelled": 0, "left": 5, "unsearchable": 0, "published": {}}
+    client = Mock(post=Mock(return_value=answer), get=Mock(side_effect=[{"datasets": []}, other_sites]))
+    monkeypatch.setattr(samples, "admin_client", lambda _: client)
+    done = atoll("dataset", "forget", "visits", "--person", "P7", *options)
+    told = f"atoll: INCOMPLETE: this report lacks all or part of {lacking}\n"
+    assert (done.code, done.err) == ((1, told) if lacking else (0, ""))
