@@ -159,8 +159,14 @@ def _open_tunnel(proxy: str, host: str, port: int) -> socket.socket:
         raise OSError("HTTPS_PROXY is no address") from None
     if parts.scheme.startswith("socks"):
         raise OSError("HTTPS_PROXY names a SOCKS proxy, and only HTTP proxies work; NO_PROXY can exempt the site")
+    if parts.scheme != "http":
+        raise OSError("HTTPS_PROXY must begin with http://: proxies that speak TLS are not supported")
     headers = {}
     if parts.username:
+        if "://" not in proxy:
+            raise OSError(
+                "HTTPS_PROXY has a login but no scheme; write http:// before it, if it may travel unencrypted"
+            )
         credentials = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
         headers["Proxy-Authorization"] = f"Basic {b64encode(credentials.encode()).decode()}"
     through.set_tunnel(host, port, headers)

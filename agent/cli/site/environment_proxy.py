@@ -36,6 +36,8 @@ def environment_proxy(environment: Mapping[str, str]) -> Proxy | None:
     user, _, password = map(unquote, credentials.partition(":"))
     if wrong := proxy_url(url):
         raise UsageError(f"${name} {wrong}")
+    if credentials and not scheme:
+        raise UsageError(f"${name} has a login but no scheme; write http:// before it, if it may travel unencrypted")
     if basic_user(user) or not password.isprintable():
         raise UsageError(f"${name} has a user or password that cannot be sent")
     listed = (environment.get("no_proxy") or environment.get("NO_PROXY", "")).replace(",", " ")

@@ -9,6 +9,7 @@ import ssl
 import zlib
 from dataclasses import replace
 from fractions import Fraction
+from functools import partial
 from urllib.request import parse_http_list, parse_keqv_list
 
 import av
@@ -19,7 +20,7 @@ from aiohttp import web
 from agent.features.streams.logic.image_size import SizeRequirement
 from agent.features.streams.logic.source_spec import SourceSpec
 from agent.features.streams.settings.sections import SourceSection
-from agent.features.streams.workers.sources import connector, decoder
+from agent.features.streams.workers.sources import connector, decoder, faults
 from agent.features.streams.workers.sources.opening import open_source
 from tests.cameras import MediaMtx, clip
 from tests.effort import only_first
@@ -104,6 +105,53 @@ async def test_snapshots_are_requested_with_a_pinned_certificate_and_expiring_no
         certificate(tmp_path)  # another camera's
         async with open_source(spec) as source:
             await fails(source, "certificate")
+
+
+async def test_a_camera_with_https_is_not_followed_out_of_tls(factory):
+    seen = []
+
+    async def play(request):
+        seen.append(request.path_qs)
+        return web.Response(body=jpeg(100))
+
+    async def redirect(request):
+        return web.Response(status=302, headers={"Location": plain + request.path_qs})
+
+    async with (
+        http_camera(play) as plain,
+        http_camera(redirect, factory[1]) as url,
+        open_source(SourceSpec("door", f"{url}/?token=sesame", ca_file=factory[0], is_gated=False)) as source,
+    ):
+        await until(lambda: seen or source.fault)
+        assert seen == []
+        assert source.fault == faults.LEAVES_TLS
+
+
+async def test_a_camera_with_rtsps_is_not_followed_out_of_tls(tmp_path, factory):
+    seen = []
+
+    async def serve(reader, writer, respond):
+        with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
+            while request := (await reader.readuntil(b"\r\n\r\n")).decode("latin-1"):
+                number = re.search(r"CSeq: \d+", request)[0]
+                writer.write(f"RTSP/1.0 {respond(request)}\r\n{number}\r\n\r\n".encode())
+
+    def ask_for_login(request):
+        seen.append(request)
+        return '401 No\r\nWWW-Authenticate: Basic realm="camera"'
+
+    def redirect(_):
+        return f"302 Moved\r\nLocation: rtsp://127.0.0.1:{plain.sockets[0].getsockname()[1]}/door"
+
+    (password := tmp_path / "password").write_text("sesame")
+    async with (
+        await asyncio.start_server(partial(serve, respond=ask_for_login), "127.0.0.1") as plain,
+        await asyncio.start_server(partial(serve, respond=redirect), "127.0.0.1", ssl=factory[1]) as camera,
+    ):
+        url = f"rtsps://localhost:{camera.sockets[0].getsockname()[1]}/door"
+        async with open_source(SourceSpec("door", url, "viewer", str(password), factory[0])) as source:
+            await fails(source, "unreachable")  # FFmpeg's list of allowed protocols lacks rtsp
+            assert seen == []
 
 
 @pytest.mark.parametrize("codec", only_first(1, ["h264", "hevc"]))

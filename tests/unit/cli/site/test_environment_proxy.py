@@ -22,7 +22,16 @@ def test_the_usual_variables_name_the_proxy(environment, proxy):
     assert environment_proxy(environment) == proxy
 
 
-@pytest.mark.parametrize("value", ["socks5://u:sesame@a:1", "http://u:sesame@a:port", "http://u:sesame%0A@a:1"])
+@pytest.mark.parametrize(
+    "value",
+    [
+        "u:sesame@a:1",
+        "https://u:sesame@a:1",
+        "socks5://u:sesame@a:1",
+        "http://u:sesame@a:port",
+        "http://u:sesame%0A@a:1",
+    ],
+)
 def test_a_proxy_that_cannot_be_used_is_named_without_its_password(value):
     with pytest.raises(UsageError, match=r"\$all_proxy") as refused:
         environment_proxy({"all_proxy": value})

@@ -21,6 +21,11 @@ CERTIFICATE: Final = Fault(
     "the camera's certificate is not trusted, or names another host",
     "save the camera's own certificate as ca_file; or the one that signed it, with the certified name in url",
 )
+LEAVES_TLS: Final = Fault(
+    "certificate",
+    "the camera redirects to an address without TLS, which is not followed",
+    "let it redirect to an address with TLS; or write url without TLS, if its secrets and video may travel unencrypted",
+)
 NO_VIDEO: Final = Fault(
     "unreadable",
     "the camera does not respond with video in a known format",

@@ -73,6 +73,8 @@ class HttpCamera:
                 has_logged_in = False
                 if address.scheme not in ("http", "https"):
                     raise SourceError(faults.NO_VIDEO)
+                if address.scheme == "http" and self._access.address.scheme == "https":
+                    raise SourceError(faults.LEAVES_TLS)  # the new address may repeat a token of the camera's
                 continue
             login, challenges = self._access.login, response.headers.get_all("WWW-Authenticate", [])
             if (has_logged_in and not login.fall_back()) or not login.challenge(challenges):
@@ -108,9 +110,8 @@ class HttpCamera:
             self._server = address[:2]
         target = quote((address.path or "/") + (address.query and f"?{address.query}"), punctuation)
         headers = {"Host": address.netloc, "User-Agent": "Atoll", "Accept": "*/*"}
-        # A redirection must not take the login to another host, or out of TLS.
-        own = self._access.address
-        if is_camera := address.hostname == own.hostname and address.scheme in (own.scheme, "https"):
+        # A redirection must not take the login to another host.
+        if is_camera := address.hostname == self._access.address.hostname:
             headers |= self._access.login.headers("GET", target) | self._cookies
         self._connection.request("GET", target, headers=headers)
         response = self._connection.getresponse()
