@@ -245,23 +245,21 @@ class _Preparation:
         has_trees = any(name.endswith("TreeClassifier") for name in self._types)
         if has_trees and "scikit-learn" in others and Version(others["scikit-learn"]) < FIRST_WITH_SHARES:
             raise UsageError(self._what, why="later versions misread its trees", mend="give --wheels with that version")
-        is_newer = "xgboost" in others and Version(others["xgboost"]) > Version(find_installed("xgboost"))
-        result = self._run_check(is_from_newer_xgboost=is_newer and not self._own.answers)
+        # A version may read another's file without an error and yet predict something else, as with DART's weights.
+        if not self._own.answers:
+            raise UsageError(self._what, why="another version may respond differently", mend=PROVE_VERSION)
+        result = self._run_check()
         if "why" in result:
             return result | {"mend": result["mend"] or PROVE_VERSION}
-        if ANSWERS_UNCHECKED in result["unchecked"]:
-            if result["runtime"] != ONNX.name:
-                raise UsageError(self._what, why="another version may respond differently", mend=PROVE_VERSION)
-            result["unchecked"].append(f"whether {named}, which saved it, responds as the installed one")
         return result
 
-    def _run_check(self, *, packages: Path | None = None, is_from_newer_xgboost: bool = False) -> dict[str, Any]:
+    def _run_check(self, *, packages: Path | None = None) -> dict[str, Any]:
         own = self._own
         stated = {name: getattr(own, name) for name in ("columns", "classes", "target", "types", "runtime")}
         stated = {name: value for name, value in stated.items() if value}
         stated |= {"categories": dict(own.categories or ()), "missing": read_missing(own.missing)}
         stated["is_as_of_0_5"] = self._is_as_of_0_5
-        order: dict[str, Any] = {"options": stated, "is_from_newer_xgboost": is_from_newer_xgboost}
+        order: dict[str, Any] = {"options": stated}
         for name, path in (("rows", own.rows), ("answers", own.answers), ("packages", packages)):
             order[name] = str(path.resolve()) if path else ""
         (self._folder / "bundle").write_bytes(self._bundle.packed())

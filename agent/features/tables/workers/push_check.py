@@ -2,15 +2,11 @@
 
 import json
 import os
-import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
-from importlib import import_module
-from io import BytesIO
 from pathlib import Path
 from typing import Any
-from zipfile import ZipFile
 
 from agent.features.tables.workers.options import TableOptions
 from agent.features.tables.workers.saved_models import load_with_code
@@ -46,8 +42,6 @@ def _decide(library: str, content: bytes, order: Mapping[str, Any]) -> dict[str,
     sample = None
     if order["rows"]:
         sample = read_sample(Path(order["rows"]), Path(order["answers"]) if order["answers"] else None)
-    if order["is_from_newer_xgboost"]:
-        _check_nothing_ignored(library, content)
     folder = Path("code").resolve()
     sys.path.insert(0, str(folder))
     module = BundleModule(parse_bundle(Path("bundle").read_bytes()), folder)
@@ -65,35 +59,3 @@ def _decide(library: str, content: bytes, order: Mapping[str, Any]) -> dict[str,
         "unchecked": decision.unchecked,
         "finds_clusters": Predictor(model).finds_clusters,
     }
-
-
-def _check_nothing_ignored(library: str, content: bytes) -> None:
-    """XGBoost skips the fields of a later version without a word, such as the weights of DART's trees."""
-    xgboost = import_module("xgboost")
-    for saved in _list_boosters(library, content):
-        booster = xgboost.Booster()
-        if library == "xgboost":
-            booster.load_model(bytearray(saved))
-        else:
-            booster.__setstate__({"handle": bytearray(saved)})
-        known = _list_fields(bytes(booster.save_raw("json")))
-        ignored = _list_fields(saved.rpartition(b"\x05Model{")[2]) - known
-        if ignored:
-            raise UsageError(f"version {xgboost.__version__} of XGBoost would ignore its {min(ignored).decode()}")
-
-
-def _list_boosters(library: str, content: bytes) -> Iterator[bytes]:
-    if library == "xgboost":
-        yield content
-        return
-    with ZipFile(BytesIO(content)) as archive:
-        parts = (archive.read(name) for name in archive.namelist() if name.endswith(".bin"))
-        yield from (part for part in parts if b"\x07learner{" in part)
-
-
-def _list_fields(saved: bytes) -> set[bytes]:
-    """Return the keys in JSON or UBJSON. In the latter, a text that is no key has an ``S`` before its length."""
-    if not saved.lstrip(b"{").startswith(b"L"):
-        return set(re.findall(rb'"([a-z_]+)"\s*:', saved))
-    keys = re.findall(rb"(?<![S#])L\0{7}(.)([a-z_]+)", saved, re.DOTALL)
-    return {key[: ord(length)] for length, key in keys if len(key) >= ord(length)}

@@ -63,18 +63,26 @@ def test_the_version_of_catboost_is_read_from_its_stamp_and_not_from_a_column(st
     assert read_provenance(path, "catboost").versions == {"catboost": "1.2.5"}
 
 
-def test_without_its_version_a_file_is_converted_with_a_warning_unless_a_field_would_be_ignored(tmp_path, capsys):
-    path = tmp_path / "model.json"
-    args = parse(path, "--wheels", tmp_path, *USUAL_CALL)
-    saved = json.loads(fit_booster().save_raw("json")) | {"version": [99, 0, 0]}
-    path.write_text(json.dumps(saved))
-    with prepare_table(args, "xgboost") as table:
-        assert table.facts["runtime"] == "onnx"
-    assert "whether version 99.0.0 of xgboost" in capsys.readouterr().err
-    saved["learner"]["gradient_booster"]["model"]["later_weights"] = [0.5, 0.5]
-    path.write_text(json.dumps(saved))
-    with pytest.raises(UsageError, match="would ignore its later_weights"), prepare_table(args, "xgboost"):
-        pass
+def test_without_its_version_a_file_is_served_only_if_the_installed_one_gives_its_answers(tmp_path):
+    booster = fit_booster()
+    (path := tmp_path / "model.json").write_text(
+        json.dumps(json.loads(booster.save_raw("json")) | {"version": [99, 0, 0]})
+    )
+    np.save(rows := tmp_path / "rows.npy", np.eye(4))
+    answers = tmp_path / "answers.npy"
+
+    def push(*options):
+        with prepare_table(parse(path, "--wheels", tmp_path, *USUAL_CALL, *options), "xgboost") as table:
+            return table.facts["runtime"]
+
+    for options in (), ("--rows", rows):
+        with pytest.raises(UsageError, match=r"without version 99\.0\.0 of xgboost.*--rows and --answers"):
+            push(*options)
+    np.save(answers, booster.inplace_predict(np.eye(4)) + 1)
+    with pytest.raises(UsageError, match=r"without version 99\.0\.0 of xgboost"):
+        push("--rows", rows, "--answers", answers)
+    np.save(answers, booster.inplace_predict(np.eye(4)))
+    assert push("--rows", rows, "--answers", answers) == "onnx"
 
 
 def test_the_web_ui_runs_no_package_that_the_site_lacks(tmp_path, monkeypatch):
