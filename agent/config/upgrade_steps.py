@@ -1,28 +1,43 @@
 """What the operator of a site must decide before this release, with its stricter defaults, runs there."""
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator, Sequence
 
 from agent.config.encryption import find_unencrypted
-from agent.config.field_validators import is_plain_beyond_loopback
+from agent.config.field_validators import is_loopback, is_plain_beyond_loopback
 from agent.config.layers import Layers
 from agent.config.release_comments import comment_for_earlier
 from agent.foundation.frozen_struct import Struct
+from agent.wire.catalog_documents import Body
 
 
 class UpgradeStep(Struct):
     """A changed default that concerns a site."""
 
     key: str
-    """The setting that settles it."""
+    """The setting that settles it, or else its topic."""
     change: str
     remedy: str
     is_required: bool = False
     """Whether a model or a client would stop without it."""
 
 
+class SiteContents(Struct):
+    """What the steps depend on, besides the settings."""
+
+    applications: int = 0
+    catalog: Sequence[Body] = ()
+    approved_code: Container[bytes] = ()
+    """The digests that the site's operator has approved."""
+
+
 def list_steps(layers: Layers, applications: int) -> list[UpgradeStep]:
     """Return the steps that are open with these settings and so many applications, the required ones first."""
-    steps = [*_for_clients(layers, applications), *_for_upstreams(layers, applications), *_for_operator(layers)]
+    steps = [
+        *_for_clients(layers, applications),
+        *_for_upstreams(layers, applications),
+        *_for_operator(layers),
+        *_for_storage(layers),
+    ]
     return sorted(steps, key=lambda step: not step.is_required)
 
 
@@ -41,6 +56,18 @@ def _for_clients(layers: Layers, applications: int) -> Iterator[UpgradeStep]:
             f"{whose} need a token",
             'give those clients a token and set http_tokens = "auto" in [listen], or else set it to "never"',
             is_required=applications > 0,
+        )
+    elif layers.settings.listen.is_local and layers.settings.listen.http_tokens == "auto":
+        yield UpgradeStep(  # the operator may have written it for this release, or when it meant something else
+            "tokens",
+            'with http_tokens = "auto", requests need a token once there is an application, or through a proxy',
+            "make sure that those clients have one",
+        )
+    if not is_loopback(layers.settings.listen.http_host) and layers.settings.listen.http_certificate is None:
+        yield UpgradeStep(
+            "clients",
+            "commands and the Python client send this site no token from another machine without TLS",
+            "set up TLS, or give them --plain-http or plain_http=True",
         )
 
 
@@ -80,16 +107,43 @@ def _for_operator(layers: Layers) -> Iterator[UpgradeStep]:
                 f"rollouts test no model's accuracy on dataset {name}",
                 f"if they should, list the models as models in [datasets.{name}]",
             )
-    collecting = ", ".join(name for name, part in settings.datasets.items() if part.collect)
+    if ("upgrades", "needs_consent") not in layers.given:
+        yield UpgradeStep(
+            "upgrades.needs_consent",
+            "later upgrades and `atoll upgrade back` wait for this site's consent",
+            "to let admins run any package as root here, set needs_consent = false in [upgrades]",
+        )
+    if ("serving", "refuse_changed_tensors") in layers.given:
+        yield UpgradeStep(
+            "serving.refuse_changed_tensors",
+            "refuse_changed_tensors has no effect: such tensors are always refused",
+            "remove it from [serving] once no site runs 0.6 or may go back to it",
+        )
+
+
+def _for_storage(layers: Layers) -> Iterator[UpgradeStep]:
+    recipients = (layers.given.get(("backups", key)) for key in ("recipients", "default_recipient"))
+    if not any(setting and setting.value for setting in recipients):
+        yield UpgradeStep(
+            "backups.recipients",
+            "this site makes no backups, and an upgrade does not turn them on",
+            "run `atoll backups key FILE` on your own computer, and set recipients in [backups]",
+        )
+    yield UpgradeStep(
+        "backups",
+        "earlier backups lack the results of jobs and the files without another copy",
+        "make a new backup after the upgrade, and keep an earlier one, because 0.6 restores none with files",
+    )
+    collecting = ", ".join(name for name, part in layers.settings.datasets.items() if part.collect)
     if collecting and ("backups", "samples") not in layers.given:
         yield UpgradeStep(
             "backups.samples",
             f"backups that this site's operator makes or has set up get the samples of {collecting}",
             "to leave them out, set samples = false in [backups], and give atoll backup --without-samples",
         )
-    if ("upgrades", "needs_consent") not in layers.given:
+    if ("audit", "keep_days") not in layers.given:
         yield UpgradeStep(
-            "upgrades.needs_consent",
-            "later upgrades and `atoll upgrade back` wait for this site's consent",
-            "to let admins run any package as root here, set needs_consent = false in [upgrades]",
+            "audit.keep_days",
+            "the audit log deletes no more entries",
+            f"allow for 150 bytes an entry, or add to [audit] a line such as {comment_for_earlier('keep_days = 3650')}",
         )

@@ -19,6 +19,7 @@ RELEASED = "3a624c4e"
 FIRST_RELEASED = "4ffc3cd"
 RELEASE_0_4 = "68b4605d"
 RELEASE_0_5 = "fccbd13f8"
+RELEASE_0_6 = "078c6717c"
 
 
 def released_program(folder: Path, commit: str = RELEASED) -> tuple[str, ...]:

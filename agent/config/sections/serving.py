@@ -192,7 +192,8 @@ class ServingSection(Struct):
     """The server name that `GET /v2` reports. Some clients written for Triton insist on `triton`."""
 
     refuse_changed_tensors: bool = setting(True, ANY_ADMIN, is_live=True)
-    """Has no effect: tensors whose meaning has changed are always refused until `atoll model confirm`."""
+    """Has no effect: tensors whose meaning has changed are always refused until `atoll model confirm`. Keep
+    it while a site with these settings runs 0.6 or may go back to it."""
 
     batch_rows_max: Annotated[int, Between(1, 64)] = setting(64, ANY_ADMIN)
     """Largest batch, in rows, that is formed from waiting requests for one model. Requests are batched only where that
