@@ -46,7 +46,8 @@ def test_a_log_labels_only_its_own_station_and_also_the_readings_that_come_later
         for name in STATIONS:
             wait_for_row(site, "condition", f"at-{name}", lambda row: row["state"] == "running")
         send(range(6))
-        assert "at-east and at-west each have a device 'pump'" in import_log(f"pump,{iso(-9)},{iso(-8)}\n").stderr
+        refused = import_log(f"pump,{iso(1)},{iso(3)}\n")  # the samples below show that it has labelled nothing
+        assert "at-east and at-west each have a device 'pump'" in refused.stderr
         done = import_log(f"pump,{iso(4)},{iso(9)}\n", "--source", "at-east")
         assert ("Labelled 2 readings" in done.stdout, done.stderr) == (True, "")
         send(range(6, 12))

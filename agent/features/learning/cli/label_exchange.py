@@ -2,7 +2,7 @@
 
 import argparse
 import json
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -160,8 +160,9 @@ def import_log(args: argparse.Namespace) -> int:
     devices = {device for device, *_ in readings}
     renamed = log.match_devices(devices, skip_unknown=args.skip_unknown)
     labels, periods = log.joined(readings, dataset.task), log.list_periods(devices)
-    shared = {} if args.source else _find_shared_names(sources, {device for device, *_ in periods})
-    warn_first(args, _log_warnings(args, page, shared, complete_until))
+    if not args.source:
+        _refuse_shared_names(sources, {device for device, *_ in periods})
+    warn_first(args, _log_warnings(args, page, complete_until))
     count = _send_feedback(client, path, labels)
     unknown = sorted(log.lines - {line for *_, line, _ in labels})
     is_remembered = periods and page.silence and dataset.task == "class" and page.sources is not None
@@ -170,9 +171,7 @@ def import_log(args: argparse.Namespace) -> int:
     settled = _settle_readings(client, path, readings, complete_until) if args.complete_until else 0
     exit_code = 0 if count or settled else 1
     if args.json:
-        print_json(
-            {"labelled": count, "unknown": len(unknown), "settled": settled, "renamed": renamed, "shared": shared}
-        )
+        print_json({"labelled": count, "unknown": len(unknown), "settled": settled, "renamed": renamed, "shared": {}})
         return exit_code
     print(f"Labelled {count} readings of {args.dataset} from {len(log.lines) - len(unknown)} lines.")
     for written, device in renamed.items():
@@ -195,16 +194,14 @@ def _check_log_options(args: argparse.Namespace, page: ReadingPage) -> None:
         raise UsageError(f"dataset {args.dataset} has no label for readings that nobody reports", mend=mend)
 
 
-def _log_warnings(
-    args: argparse.Namespace, page: ReadingPage, shared: Mapping[str, list[str]], complete_until: float
-) -> list[str]:
-    warnings = [_describe_shared_name(*named) for named in [*shared.items()][:NAMED_MAX]]
-    if complete_until > wall_s() + AHEAD_S_MAX:
-        warnings.append(
-            f"--complete-until {args.complete_until} is in the future, so all readings up to now that the log does not"
-            f" mention get the label {page.silence!r}; check the date"
-        )
-    return warnings
+def _log_warnings(args: argparse.Namespace, page: ReadingPage, complete_until: float) -> list[str]:
+    if complete_until <= wall_s() + AHEAD_S_MAX:
+        return []
+    warning = (
+        f"--complete-until {args.complete_until} is in the future, so all readings up to now that the log does not"
+        f" mention get the label {page.silence!r}; check the date"
+    )
+    return [warning]
 
 
 def _settle_readings(client: AdminClient, path: str, readings: Sequence[Any], until: float) -> int:
@@ -231,20 +228,19 @@ def _read_readings(client: AdminClient, path: str, source: str, page: ReadingPag
     return readings, sources
 
 
-def _find_shared_names(sources: Iterable[Sequence[str]], devices: Collection[str]) -> dict[str, list[str]]:
-    """Return those of the devices whose name several sources have. ``sources`` has pairs of device and source."""
+def _refuse_shared_names(sources: Iterable[Sequence[str]], devices: Collection[str]) -> None:
+    """Refuse a log with a device whose name several sources have. ``sources`` has pairs of device and source."""
     found: dict[str, set[str]] = {}
     for device, source in sources:
         if device in devices:
             found.setdefault(device, set()).add(source)
-    return {device: sorted(names) for device, names in found.items() if len(names) > 1}
-
-
-def _describe_shared_name(device: str, sources: Sequence[str]) -> str:
-    return (
-        f"the sources {' and '.join(sources)} each have a device {device!r:.80}, and its lines label the readings of"
-        " all of them; give --source NAME for the log of one source, or --source '*' if it is the same device"
-    )
+    for device, names in found.items():
+        if len(names) > 1:
+            raise UsageError(
+                f"the sources {' and '.join(sorted(names))} each have a device {device!r:.80}",
+                why="its lines would label the readings of all of them",
+                mend="give --source NAME for the log of one source, or --source '*' if it is the same device",
+            )
 
 
 def _send_feedback(client: AdminClient, path: str, labels: list[list[Any]]) -> int:
