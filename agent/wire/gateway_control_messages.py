@@ -316,6 +316,14 @@ class WorkerHolds(Struct):
     """For an engine: how many slots of this connection may be used; None: all."""
 
 
+class HoldChanged(Struct):
+    """A shared worker has gained or lost one model. To repeat all each time would take long with thousands."""
+
+    index: int
+    model: ModelKey
+    is_held: bool
+
+
 class MovableModels(Struct):
     """The models that may be without a worker for a while, and are loaded again when requests wait for them."""
 
@@ -781,6 +789,7 @@ TO_GATEWAY = Tagged(
         19: MovableModels,
         20: CloseRelayed,
         21: AuditRecordsRequest,
+        22: HoldChanged,
         40: UsageCountsRequest,
         41: UsageReportMade,
         42: UsageSiteRevoked,

@@ -157,8 +157,8 @@ class SharedWorkers:
         for reports, overflow in zip(self._reports, self._overflow, strict=True):
             reports.pop(key, None)
             overflow.discard(key)
+        self._tell_holders(key)
         for index in self._pool.up:
-            self._send_models(index)
             self.workers[index].child.post(TO_WORKER.pack(UnloadModel(key)))
 
     def holdings(self) -> Iterator[Holding]:
@@ -198,7 +198,7 @@ class SharedWorkers:
         """As ``PlacedGroup.drop_copy``."""
         self._pool.drop_copy(at.worker, key)
         self._reports[at.worker].pop(key, None)
-        self._send_models(at.worker)
+        self._tell_holders(key)
         self._tell_device(key)
         return self._unload_later(at.worker, key)
 
@@ -214,8 +214,11 @@ class SharedWorkers:
     def _place(self, index: int, key: bytes) -> Place:
         return Place(OVERFLOW if key in self._overflow[index] else self._plan.device_of(index), index)
 
-    def _send_models(self, index: int) -> None:
-        self.workers[index].links.hold(tuple(sorted(self._pool.holds(index))))
+    def _tell_holders(self, key: bytes) -> None:
+        """Tell the gateway which workers have a model."""
+        holders = self._pool.holders(key)
+        for index in self._pool.up:
+            self.workers[index].links.change_hold(key, is_held=index in holders)
 
     def _start_loads(self, loads: Sequence[LoadInWorker]) -> None:
         self._placer.changed()
@@ -256,7 +259,7 @@ class SharedWorkers:
                 self._placer.ledger.worker_is_up(index, has_reading=worker.gpu.total_bytes > 0)
                 _log.info("%s: %s, sandbox %s", worker.child.name, message.runtime, message.sandbox)
                 loads = self._pool.came_up(index)
-                self._send_models(index)
+                worker.links.hold(())
                 self._start_loads(loads)
                 self._site.feed(WorkerUp())
             case ModelLoaded() | ModelRefused() if self._lacks_room(index, message):
@@ -266,6 +269,7 @@ class SharedWorkers:
             case ModelRefused(needs_own_process=True):
                 self._pool.refused(index, message.key)
                 self._pool.withdraw(message.key)
+                self._tell_holders(message.key)
                 source = self._sources.pop(message.key, None)
                 if source is not None and message.key not in self._site.unloads:
                     self._isolate(source)
@@ -297,7 +301,7 @@ class SharedWorkers:
         if message.alone:
             _log.info("a model runs each request by itself: %s", message.alone)
         is_first, loads = self._pool.loaded(index, message.key)
-        self._send_models(index)  # before the view that calls it ready
+        self._tell_holders(message.key)  # before the view that calls it ready
         if self._plan.places_models:  # the answer may be to a load that is no longer wanted there
             self._unload_unless_held(index, message.key)
         self._tell_device(message.key, message, is_first=is_first)

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 from agent.drivers.processes.child_process import ChildProcess
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
-from agent.wire.gateway_control_messages import AttachWorker, DetachWorker, WorkerHolds
+from agent.wire.gateway_control_messages import AttachWorker, DetachWorker, HoldChanged, WorkerHolds
 from agent.wire.worker_messages import TO_WORKER, AttachGateway
 
 DEDICATED_INDEX_MIN = 1000
@@ -51,7 +51,7 @@ class GatewayLinks:
         self._numbers, self._residency, self._count = numbers, residency, count
         self._memories: dict[int, tuple[SharedSlots, ...]] = {}
         """By index of the connection."""
-        self._held: tuple[bytes, ...] | None = None
+        self._held: set[bytes] | None = None
         """The models that the gateway was told of; None: it was told nothing."""
         self._servers = ("", 0)
         self._requests_max: int | None = None
@@ -100,8 +100,16 @@ class GatewayLinks:
 
     def hold(self, keys: tuple[bytes, ...], server_group: str = "", places: int = 0) -> None:
         """Let the gateway send requests for these models, and for no others; the rest as in ``WorkerHolds``."""
-        self._held, self._servers = keys, (server_group, places)
+        self._held, self._servers = set(keys), (server_group, places)
         self._repeat_held()
+
+    def change_hold(self, key: bytes, *, is_held: bool) -> None:
+        """Add or remove one model. ``hold`` was called when the shared worker came up."""
+        assert self._held is not None
+        if is_held != (key in self._held):
+            self._held ^= {key}
+            for index in self._memories:
+                self._to_gateway(HoldChanged(index, key, is_held), ())
 
     def limit(self, requests: int) -> None:
         """Let the gateway send only so many requests at once, over all connections."""
@@ -114,7 +122,7 @@ class GatewayLinks:
         each = self._slots[0]
         for before, index in enumerate(self._memories):
             slots = None if self._requests_max is None else min(max(self._requests_max - before * each, 0), each)
-            self._to_gateway(WorkerHolds(index, self._held, *self._servers, slots=slots), ())
+            self._to_gateway(WorkerHolds(index, tuple(sorted(self._held)), *self._servers, slots=slots), ())
 
     def running(self) -> frozenset[bytes]:
         """Return the models that the worker is running, or was when it ended."""

@@ -64,6 +64,7 @@ from agent.wire.gateway_control_messages import (
     DialAsked,
     DialEnded,
     GatewayReady,
+    HoldChanged,
     KeyClaimed,
     KnownModel,
     MetricsAsked,
@@ -307,6 +308,8 @@ class ControlChannel:
                     state.hold(
                         message.index, frozenset(message.models), message.server_group, message.places, message.slots
                     )
+                case HoldChanged():
+                    state.change_hold(message.index, message.model, is_held=message.is_held)
                 case MovableModels():
                     state.set_movable(dict(message.models))
                 case DetachWorker():

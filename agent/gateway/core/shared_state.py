@@ -426,7 +426,13 @@ class SiteState:
             self.code.hold(index, models, server_group, places, slots)
             self.code.follow(self.router.view.local)
         elif (link := self.workers.get(index)) is not None:
-            link.models = models
+            link.models = set(models)
+            self._wake_waiting()
+
+    def change_hold(self, index: int, model: bytes, *, is_held: bool) -> None:
+        """Add a model to those of a shared worker, or remove one."""
+        if (link := self.workers.get(index)) is not None:
+            (link.models.add if is_held else link.models.discard)(model)
             self._wake_waiting()
 
     def set_movable(self, models: Mapping[bytes, bool]) -> None:

@@ -118,7 +118,7 @@ class WorkerLink:
         """
         doorbell.setblocking(False)
         self.index = index
-        self.models: frozenset[bytes] = frozenset()
+        self.models: set[bytes] = set()
         """Keys of the models that the worker has loaded."""
         self.on_change: Callable[[], None] = lambda: None
         """Called when the worker is late with a request, or the connection is closed."""

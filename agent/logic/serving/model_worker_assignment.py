@@ -64,10 +64,10 @@ class _Wanted:
 class _Loading:
     """A load without an answer from the worker."""
 
-    key: bytes
     number: int
     """Number of the request; an answer to an earlier one is ignored."""
-    is_sent: bool = False
+    turn: int = 0
+    """Its place in the order in which loads were sent; 0 until it is sent."""
 
 
 class _Worker:
@@ -75,17 +75,23 @@ class _Worker:
 
     def __init__(self) -> None:
         self.holds: set[bytes] = set()
-        self.loading: list[_Loading] = []
-        """Open loads; those already sent come first, in order."""
+        self.loading: dict[bytes, list[_Loading]] = {}
+        """The open loads of each model that has any, oldest first. Thousands may be open at once."""
+        self.open_loads = 0
 
     def has(self, key: bytes, wanted: _Wanted) -> bool:
         """Whether it holds or is loading the latest version of the model."""
         return (wanted.is_tried and key in self.holds) or any(
-            (loading.key, loading.number) == (key, wanted.number) for loading in self.loading
+            loading.number == wanted.number for loading in self.loading.get(key, ())
         )
 
+    def set_loads(self, key: bytes, loads: list[_Loading]) -> None:
+        self.open_loads += len(loads) - len(self.loading.pop(key, ()))
+        if loads:
+            self.loading[key] = loads
+
     def forget_unsent(self, key: bytes) -> None:
-        self.loading = [loading for loading in self.loading if loading.key != key or loading.is_sent]
+        self.set_loads(key, [loading for loading in self.loading.get(key, ()) if loading.turn])
 
 
 class Pool:
@@ -101,6 +107,7 @@ class Pool:
         self._postponed: set[bytes] = set()
         """Suspects that wait for a second worker."""
         self._number = 0
+        self._turn = 0
 
     @property
     def up(self) -> tuple[int, ...]:
@@ -115,7 +122,7 @@ class Pool:
     def loading(self, index: int) -> int:
         """Return how many models a worker still has to load."""
         worker = self._workers.get(index)
-        return 0 if worker is None else len(worker.loading)
+        return 0 if worker is None else worker.open_loads
 
     def is_tried(self, key: bytes) -> bool:
         """Whether a worker has loaded this wanted model."""
@@ -132,7 +139,7 @@ class Pool:
 
     def loaders(self, key: bytes) -> list[int]:
         """Return the workers that are loading a model."""
-        return [index for index, worker in self._workers.items() if any(load.key == key for load in worker.loading)]
+        return [index for index, worker in self._workers.items() if key in worker.loading]
 
     def candidates(self, key: bytes, expected: Iterable[int]) -> list[int]:
         """Return the workers that may load a wanted model, now or as soon as those in ``expected`` are up."""
@@ -194,12 +201,11 @@ class Pool:
     def sent(self, load: LoadInWorker) -> None:
         """Record that the model was sent to the worker."""
         worker = self._workers.get(load.worker)
-        found = next((loading for loading in self._unsent(worker) if loading.key == load.key), None)
-        if worker is None or found is None:
-            return
-        found.is_sent = True
-        worker.loading.remove(found)
-        worker.loading.insert(sum(loading.is_sent for loading in worker.loading), found)
+        for loading in () if worker is None else worker.loading.get(load.key, ()):
+            if not loading.turn:
+                self._turn += 1
+                loading.turn = self._turn
+                return
 
     def loaded(self, index: int, key: bytes) -> tuple[bool, list[LoadInWorker]]:
         """Record a finished load; return whether it is the model's first, and the loads of the other workers."""
@@ -227,7 +233,8 @@ class Pool:
         worker = self._workers.pop(index, None)
         if worker is None:
             return WorkerLoss(None, frozenset())
-        was_loading = next((loading.key for loading in worker.loading if loading.is_sent), None)
+        turns = {loads[0].turn: key for key, loads in worker.loading.items() if loads[0].turn}
+        was_loading = turns[min(turns)] if turns else None
         lost = (key for key, wanted in self._wanted.items() if worker.has(key, wanted) and not self._is_held(key))
         return WorkerLoss(was_loading, frozenset(lost))
 
@@ -242,32 +249,27 @@ class Pool:
         self._postponed.discard(key)
         if key not in self._suspects or self._count == 1:
             # The worker with the fewest loads, so that models load in parallel.
-            return self._assigned((min(self.up, key=lambda index: len(workers[index].loading)),), key)
+            return self._assigned((min(self.up, key=lambda index: workers[index].open_loads),), key)
         if len(workers) == 1:
             self._postponed.add(key)
             return []
         # One worker tries all suspects in turn; those that hold more models keep serving.
-        trying = (index for index in self.up if self._suspects & {i.key for i in workers[index].loading})
+        trying = (index for index in self.up if self._suspects & workers[index].loading.keys())
         least = min(self.up, key=lambda index: len(workers[index].holds))
         return self._assigned((next(trying, least),), key)
 
     def _assigned(self, indices: Iterable[int], key: bytes) -> list[LoadInWorker]:
         loads = [LoadInWorker(index, key) for index in indices]
         for load in loads:
-            load_request = _Loading(key, self._wanted[key].number)
-            self._workers[load.worker].loading.append(load_request)
+            worker = self._workers[load.worker]
+            worker.set_loads(key, [*worker.loading.get(key, ()), _Loading(self._wanted[key].number)])
         return loads
-
-    def _unsent(self, worker: _Worker | None) -> list[_Loading]:
-        return [] if worker is None else [loading for loading in worker.loading if not loading.is_sent]
 
     def _answered(self, index: int, key: bytes) -> _Wanted | None:
         """Remove the answered load; None if the model was dropped or requested again since."""
         worker, wanted = self._workers.get(index), self._wanted.get(key)
-        if worker is None:
+        if worker is None or key not in worker.loading:
             return None
-        found = next((loading for loading in worker.loading if loading.key == key), None)
-        if found is None:
-            return None
-        worker.loading.remove(found)
+        found, *later = worker.loading[key]
+        worker.set_loads(key, later)
         return wanted if wanted is not None and found.number == wanted.number else None

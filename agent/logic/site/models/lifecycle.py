@@ -184,6 +184,8 @@ class SiteModels:
         self._is_held, self._fetch, self._crashes = is_held, fetch, crashes
         self._has_worker = False
         self.items: dict[bytes, ModelState] = {}
+        self._lacking_files: list[ModelState] = []
+        """The items that may need a fetch. ``wake_at`` follows every event, and must not look at all models."""
 
     def want(
         self, versions: Sequence[ModelVersion], now: float, unable: Mapping[bytes, str] = NO_REASONS
@@ -234,7 +236,11 @@ class SiteModels:
                         room -= bool(item.version.base)
                         item.retry_at = NEVER
                         self._fetch(item.version)
+        self._note_lacking_files()
         return [*effects, *self._load_held()]
+
+    def _note_lacking_files(self) -> None:
+        self._lacking_files = [item for item in self.items.values() if item.stage == "fetching" or item.is_damaged]
 
     def _end_fetch(self, key: bytes, item: ModelState) -> list[SiteEffect]:
         item.reason, item.is_damaged, item.failures = "", False, 0
@@ -479,6 +485,7 @@ class SiteModels:
             if item.stage != "ready" and not item.unable:  # the damage may have caused a refusal
                 item.stage = "fetching"
             item.reason = DAMAGED.format(item.version) if item.needs_fetch else item.reason
+        self._note_lacking_files()
         return self.is_fetching(digest)
 
     def is_fetching(self, digest: Digest) -> bool:
@@ -577,7 +584,7 @@ class SiteModels:
 
     def wake_at(self) -> float:
         """When the next fetch is due."""
-        waiting = [item for item in self.items.values() if item.needs_fetch]
+        waiting = [item for item in self._lacking_files if item.needs_fetch]
         if len(waiting) > ADAPTER_FETCHES_MAX and self._count_room_for_adapters() <= 0:
             waiting = [item for item in waiting if not item.version.base]
         return min((item.retry_at for item in waiting), default=NEVER)

@@ -52,8 +52,14 @@ class Rig(Supervised):
 
     def held(self) -> dict[int, set[bytes]]:
         """Models of each worker, as the gateway was told last."""
-        told = [m for m in self.to_gateway if isinstance(m, gateway_control_messages.WorkerHolds)]
-        return {m.index: set(m.models) for m in told}
+        held = {}
+        for message in self.to_gateway:
+            if isinstance(message, gateway_control_messages.WorkerHolds):
+                held[message.index] = set(message.models)
+            elif isinstance(message, gateway_control_messages.HoldChanged):
+                models = held[message.index]
+                (models.add if message.is_held else models.remove)(message.model)
+        return held
 
 
 def loaded(key: bytes) -> worker_messages.ModelLoaded:

@@ -1,6 +1,8 @@
 """The distribution of models to workers, and the effects of a worker's end."""
 
+import itertools
 import random
+import sys
 from collections.abc import Sequence
 
 import pytest
@@ -280,3 +282,24 @@ def test_whatever_happens_while_models_load_the_wanted_ones_are_loaded_in_the_en
             world.answer(index)
     assert [world.pool.holds(index) for index in (0, 1)] == [world.wanted, world.wanted]
     assert [world.pool.loading(index) for index in (0, 1)] == [0, 0]
+
+
+def test_the_work_for_a_load_does_not_grow_with_the_open_ones() -> None:
+    def count_lines(models: int) -> int:
+        pool, lines = with_workers(2), itertools.count()
+
+        def trace(*_):
+            next(lines)
+            return trace
+
+        former = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            loads = [load for number in range(models) for load in pool.want(number.to_bytes(8))]
+            for load in sent(pool, loads):
+                sent(pool, pool.loaded(load.worker, load.key)[1])
+        finally:
+            sys.settrace(former)
+        return next(lines)
+
+    assert count_lines(400) < 4.2 * count_lines(100)
