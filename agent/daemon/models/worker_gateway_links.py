@@ -104,9 +104,8 @@ class GatewayLinks:
         self._repeat_held()
 
     def change_hold(self, key: bytes, *, is_held: bool) -> None:
-        """Add or remove one model. ``hold`` was called when the shared worker came up."""
-        assert self._held is not None
-        if is_held != (key in self._held):
+        """Add or remove one model, unless the worker has been stopped."""
+        if self._held is not None and is_held != (key in self._held):
             self._held ^= {key}
             for index in self._memories:
                 self._to_gateway(HoldChanged(index, key, is_held), ())
