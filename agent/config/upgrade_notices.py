@@ -88,7 +88,7 @@ def _for_training(layers: Layers, contents: SiteContents, jobs: Sequence[Job]) -
             " times that differ from their data in having a zone",
             "try each job file with `atoll job try`; the changelog has the step for each refusal under Training",
         )
-    if names := _name_some(job.name for job in jobs if job.residency):
+    if names := _name_some(job.id for job in jobs if job.residency):
         yield UpgradeStep(
             "results",
             f"results of {names} that were pushed as files may lack their residency",

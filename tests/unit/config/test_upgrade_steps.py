@@ -92,3 +92,8 @@ def test_a_model_is_named_if_the_site_would_not_run_the_code_of_its_job(allowed,
     text = f'[serving.code]\nallowed = "{allowed}"\n'
     notices = find_notices(text, catalog=[job], approved_code=[job.code] * is_approved)
     assert ("the code of risk" in notices.get("job-code", "")) == is_listed
+
+
+def test_a_job_with_a_residency_is_named_for_its_results():
+    job = Mock(Job, id="risk-00000001", publish="", residency=("DE",))
+    assert "results of risk-00000001" in find_notices(catalog=[job])["results"]
