@@ -62,7 +62,11 @@ class TokenFormat(SampleFormat[bytes]):
         sample_bytes, position = self._sequence * self._width, 0
         while data := file.read(BLOCK_BYTES):
             if not position and array.tokens is None and array.width == 2 and _has_small_halves(data):  # noqa: PLR2004 - 16 bits
-                self.notes.append(f"WARNING: every second token of {source.name} is near 0; is its --dtype uint32?")
+                raise UsageError(
+                    f"{source.name} seems to hold tokens of 32 bits",
+                    why="read as uint16, every second token is near 0",
+                    mend="give --dtype uint32; if they do have 16 bits, save them with numpy.save, which records that",
+                )
             tokens = self._rest + _narrow(source.name, data, array, self._width, position)
             position += len(data) // array.width
             whole = len(tokens) - len(tokens) % sample_bytes

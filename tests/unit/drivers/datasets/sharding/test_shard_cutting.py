@@ -475,11 +475,11 @@ def test_tokens_are_read_in_their_usual_forms(data, name, content, options):
     assert tokens(train) == tokens(val) == VALUES.reshape(6, 4).tolist()
 
 
-def test_tokens_of_32_bits_that_are_read_as_16_cause_a_warning(data):
-    for dtype, is_warned in ((np.uint32, True), (np.uint16, False)):
-        write(data, {"a.bin": np.arange(5000, dtype=dtype)})
-        (cutter := ShardCutter(data, ShardingOptions(dtype="uint16", sequence=8))).cut(lambda *_: None)
-        assert bool(cutter.notes) == is_warned
+def test_tokens_of_32_bits_are_not_read_as_16_unless_a_header_says_so(data):
+    wide = np.arange(5000, dtype=np.uint32)
+    assert "give --dtype uint32" in refusal(write(data, {"a.bin": wide}), dtype="uint16", sequence=8)
+    for content in (wide.astype(np.uint16), llm_c(wide.view(np.uint16))):
+        assert cut(write(data, {"a.bin": content}), dtype="uint16", sequence=8)[1]
 
 
 # --- damage --------------------------------------------------------------------------------------
