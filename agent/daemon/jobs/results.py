@@ -150,7 +150,8 @@ class AdminJobResults:
                 f"a model of {job} would not reach the job's metrics",
                 why=PERSONAL if findings.is_personal else value.reason,
             )
-        return await self._exported(machine, result_of(machine.job, value.best, value.parameters), part)
+        parameters = result_of(machine.job, value.best, value.parameters)
+        return await self._exported(machine, parameters, part, refuses_personal=value.final is None)
 
     async def checkpoint(self, job: str) -> Checkpoint:
         """See ``ResultOperations.checkpoint``."""
@@ -292,18 +293,24 @@ class AdminJobResults:
         self._driver.feed(BlobStored(digest))
         return path
 
-    async def _exported(self, machine: JobMachine, parameters: Digest, part: Part) -> Path:
+    async def _exported(self, machine: JobMachine, parameters: Digest, part: Part, *, refuses_personal: bool) -> Path:
         """Export the parameters, and evaluate an ONNX file here; the blob is kept like any that nothing refers to."""
         path = await self._here(machine, parameters)
         async with self._export(machine) as (job, code):
             if part == "folder" and code is not None:
-                return await self._folder(machine.job, job, path, code)
+                return await self._folder(machine.job, job, path, code, refuses_personal=refuses_personal)
             check = await read_last_check(machine, self._blobs) or DataCheck(())
-            return await self._checked_export(machine.job, job, path, code, check.columns)
+            return await self._checked_export(
+                machine.job, job, path, code, check.columns, refuses_personal=refuses_personal
+            )
 
-    async def _folder(self, submitted: Job, job: Job, parameters: Path | int, code: JobFiles | None) -> Path:
+    async def _folder(
+        self, submitted: Job, job: Job, parameters: Path | int, code: JobFiles | None, *, refuses_personal: bool = False
+    ) -> Path:
         assert code is not None, "only code has a folder"
-        return await self._stored(await self._trainers.export_folder(job, parameters, self._data(submitted), code))
+        data = self._data(submitted)
+        made = await self._trainers.export_folder(job, parameters, data, code, refuses_personal=refuses_personal)
+        return await self._stored(made)
 
     @asynccontextmanager
     async def _export(self, machine: JobMachine) -> AsyncIterator[tuple[Job, JobFiles | None]]:
@@ -333,13 +340,23 @@ class AdminJobResults:
                 await self._trainers.release(job.id)
 
     async def _checked_export(
-        self, submitted: Job, job: Job, parameters: Path, code: JobFiles | None, columns: Columns, fallback: str = ""
+        self,
+        submitted: Job,
+        job: Job,
+        parameters: Path,
+        code: JobFiles | None,
+        columns: Columns,
+        fallback: str = "",
+        *,
+        refuses_personal: bool = False,
     ) -> Path:
         """Export the parameters, and check the model on this site's data.
 
         ``job`` is ``submitted`` with the export's id.
         """
-        exported = await self._trainers.export(job, parameters, self._data(submitted), code, columns, fallback)
+        exported = await self._trainers.export(
+            job, parameters, self._data(submitted), code, columns, fallback, refuses_personal=refuses_personal
+        )
         model = await self._stored(exported.path)
         if (data := self._data(submitted)) is None:
             return model

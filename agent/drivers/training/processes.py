@@ -727,18 +727,20 @@ class Trainers:
         code: JobFiles | None = None,
         columns: tuple[ColumnInfo, ...] = (),
         fallback: str = "",
+        *,
+        refuses_personal: bool = False,
     ) -> Exported:
         """Export parameters as an ONNX model, checked against PyTorch, in a separate process.
 
         ``data``: own code may need a sample for the input's shape; recipes do not read it. ``code``: as for ``warm``.
-        ``columns``, ``fallback``: as in ``ExportRequest``.
+        ``columns``, ``fallback``, ``refuses_personal``: as in ``ExportRequest``.
 
         An export without data checks its answers on generated rows, because no site may be able to tell of its own.
 
         Raises:
             AttemptFailed: they belong to another model, or the outputs differ.
         """
-        request = ExportRequest("model.onnx", columns=columns, fallback=fallback)
+        request = ExportRequest("model.onnx", columns=columns, fallback=fallback, refuses_personal=refuses_personal)
         data = _for_result(job, data) if code else None
         async with self._result_trainer(job, data, code) as trainer:
             with opened(parameters) as descriptor:
@@ -761,7 +763,13 @@ class Trainers:
         return replace(made, rows=verdict.rows)
 
     async def export_folder(
-        self, job: Job, parameters: Path | int, data: LocalData | None, code: JobFiles
+        self,
+        job: Job,
+        parameters: Path | int,
+        data: LocalData | None,
+        code: JobFiles,
+        *,
+        refuses_personal: bool = False,
     ) -> Path | None:
         """As ``export``, but as a tar file of a folder for transformers; None if the model is not one of theirs.
 
@@ -773,7 +781,9 @@ class Trainers:
                 return None
             free_bytes = await asyncio.to_thread(trainer.free_bytes)
             can_merge = self._room(trainer.limits).can_merge(trainer.loaded.size, free_bytes)
-            request = ExportRequest("folder.tar", as_folder=True, is_unmerged=not can_merge)
+            request = ExportRequest(
+                "folder.tar", as_folder=True, is_unmerged=not can_merge, refuses_personal=refuses_personal
+            )
             with (
                 opened(parameters) if isinstance(parameters, Path) else contextlib.nullcontext(parameters) as descriptor
             ):

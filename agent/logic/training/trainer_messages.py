@@ -318,6 +318,8 @@ class ExportRequest(Struct):
     """One of ``FALLBACKS``."""
     is_unmerged: bool = omitted(False)
     """With ``as_folder``: the site has no room for the merged model."""
+    refuses_personal: bool = omitted(False)
+    """Fail if trained tensors stay at the sites, because no evaluation has shown that the model does without them."""
 
 
 class ServeRequest(Struct):

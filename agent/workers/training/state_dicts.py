@@ -149,6 +149,21 @@ def personal_of(model: nn.Module, label: str, share: Sequence[str]) -> Parameter
     return _copy({name: state[name] for name in state if not is_shared(name, share) and name not in frozen}, label)
 
 
+def list_personal(model: nn.Module, share: Sequence[str]) -> list[str]:
+    """Name the tensors that training may change and that do not travel.
+
+    Of the buffers, only BatchNorm's statistics are known to change; others are mostly constants.
+    """
+    every = [*model.named_parameters(remove_duplicate=False)]
+    shared = {id(parameter) for name, parameter in every if is_shared(name, share)}  # a tied weight has several names
+    names = [name for name, parameter in every if parameter.requires_grad and id(parameter) not in shared]
+    frozen = frozen_statistics(model, share)
+    for path, layer in model.named_modules():
+        if isinstance(layer, _NormBase) and layer.running_mean is not None and layer not in frozen:
+            names.append(f"{path}.running_mean".removeprefix("."))
+    return [name for name in names if not is_shared(name, share)]
+
+
 def set_parameters(model: nn.Module, parameters: Parameters, label: str, share: Sequence[str] = ()) -> None:
     """Set the part of the model's state that is shared.
 

@@ -133,6 +133,7 @@ from agent.workers.training.state_dicts import (
     first_state,
     freeze_statistics,
     holds,
+    list_personal,
     parameters_of,
     set_parameters,
     write_state,
@@ -919,6 +920,13 @@ class Trainer:
     def _export(self, request: ExportRequest, parameters: Parameters) -> Written:
         job, file = self._prepared_job(), self._place(request.file)
         model = self._model(parameters, before=0)  # others may get it: without what stays here
+        if request.refuses_personal and (personal := list_personal(model, self._share)):
+            raise AttemptFailed(
+                f"the model would have {personal[0]} untrained",
+                why="share leaves it out, and no final evaluation has shown that the model does without",
+                mend="use final.safetensors, which has the shared tensors, or train on from it with start",
+                summary="the model would lack trained tensors that share leaves out",
+            )
         exporter = self._exporter(model, request.columns)
         if request.is_unmerged:
             self._fine_tuned(model).write_archive(file, is_unmerged=True)

@@ -39,12 +39,14 @@ class World:
     job: Job = JOB
     is_over: bool = True
     may_hold: bool = True
+    refuses_personal: bool | None = None
     members: dict[SiteId, Any] = field(default_factory=dict)
     fed: list[object] = field(default_factory=list)
     exported: list[str] = field(default_factory=list)
     released: list[str] = field(default_factory=list)
 
-    async def export(self, job: Job, parameters: Path, *_: object) -> Exported:
+    async def export(self, job: Job, parameters: Path, *_: object, refuses_personal: bool) -> Exported:
+        self.refuses_personal = refuses_personal
         self.exported.append(job.id)
         made = self.folder / "made.onnx"
         made.write_bytes(b"onnx of " + await asyncio.to_thread(parameters.read_bytes))
@@ -112,6 +114,14 @@ def test_parameters_are_given_as_they_are_and_the_model_is_made(world: World) ->
         assert await world.ask("model") == b"onnx of last"
 
     asyncio.run(run())
+
+
+async def test_personal_layers_are_refused_unless_the_sites_have_evaluated_the_result(world: World) -> None:
+    last = await world.blobs.put_bytes(b"last")
+    for final in (None, Evaluation(3, last, (("accuracy", 0.9),))):
+        world.value = ended(last, final=final)
+        await world.ask("model")
+        assert world.refuses_personal == (final is None)
 
 
 def test_the_files_carry_the_residency_unless_an_earlier_release_has_submitted_the_job(world: World) -> None:

@@ -31,6 +31,7 @@ from agent.logic.training.trainer_messages import (
 )
 from agent.wire.data_report import ColumnInfo
 from agent.workers.aggregation.parameter_files import parse
+from agent.workers.training.state_dicts import list_personal
 from agent.workers.training.trainer import CODE_PREFIX, Trainer
 from tests.unit.workers.recipes_bench import JOB
 
@@ -242,6 +243,8 @@ def test_only_what_is_shared_travels_and_the_rest_stays_for_the_next_round(data,
     assert (tmp_path / "again").read_bytes() == (tmp_path / "2").read_bytes()
     assert dict(found)["right"] == pytest.approx(float(first.tensors["personal.weight"][0, 0]))
     assert dict(last)["right"] == pytest.approx(float(second.tensors["personal.weight"][0, 0]))
+    with pytest.raises(AttemptFailed, match=r"would have personal\.weight untrained"):
+        asked(trainer, ExportRequest("model.onnx", refuses_personal=True), tmp_path / "2")
     with pytest.raises(AttemptFailed, match=r"share matches no parameter.*adapter\.bias"):
         prepared(tmp_path, data, main, share=("head.*",)).answer(InitialiseRequest("0"), [])
 
@@ -448,6 +451,15 @@ def test_a_frozen_backbone_keeps_its_statistics(train, data, tmp_path) -> None:
     assert dict(found.metrics)["loss"] == pytest.approx(loss, rel=1e-5)
     assert dict(found.metrics)["accuracy"] > 0.8
     assert not found.is_personal
+
+
+def test_only_trained_tensors_that_are_shared_under_no_name_count_as_personal() -> None:
+    model = torch.nn.Sequential(torch.nn.BatchNorm1d(2), torch.nn.Linear(2, 2), torch.nn.Linear(2, 2, bias=False))
+    model[2].weight = model[1].weight
+    assert list_personal(model, ()) == []
+    assert list_personal(model, ("0.weight", "0.bias", "2.*")) == ["1.bias", "0.running_mean"]
+    model[0].requires_grad_(requires_grad=False)
+    assert list_personal(model, ("1.*",)) == []
 
 
 def test_a_metric_that_varies_by_itself_does_not_make_frozen_statistics_personal(data, tmp_path) -> None:
