@@ -44,7 +44,7 @@ MODULES: Final[dict[Extra, tuple[str, ...]]] = {
     "train": ("torch", "safetensors", "onnx", "onnxscript", "PIL", "arro3", "python_calamine", "yaml"),
     "transformers": ("torch", "transformers", "PIL"),
     "vision": ("timm", "torchvision"),
-    "llama": ("gguf", "onnx"),
+    "llama": ("gguf", "onnx", "transformers"),
     "language": ("torch", "transformers", "sentence_transformers", "gguf", "onnx_ir", "onnxruntime_genai"),
     "tables": ("skl2onnx", "skops"),
     "demo": ("torch", "safetensors", "onnx", "onnxscript", "PIL", "av", "tritonclient"),

@@ -117,7 +117,7 @@ def language_folder(path: Path) -> Path:
     model = {"context_length": 1024, "eos_token_id": 0, "decoder": {"head_size": SIZE}}
     (path / "genai_config.json").write_text(json.dumps({"model": model}))
     (path / "tokenizer.json").write_text(small_tokenizer())
-    config = {"eos_token": {"content": "<|end|>"}, "chat_template": TEMPLATE}
+    config = {"eos_token": {"__type": "AddedToken", "content": "<|end|>"}, "chat_template": TEMPLATE}
     (path / "tokenizer_config.json").write_text(json.dumps(config))
     return path
 

@@ -1,4 +1,4 @@
-"""Compares a converted model with its original, where transformers is installed.
+"""Compares a converted model with its original, where transformers and PyTorch are installed.
 
 ``agent.features.language.workers.comparison.conversion_check`` does the work.
 """

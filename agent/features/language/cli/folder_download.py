@@ -18,7 +18,7 @@ from agent.cli.shared.output import size
 from agent.drivers.system.feature_registry import load_part
 from agent.features.language.cli.encoder_conversion import OWN_GRAPH, PACKAGES, encoder_task
 from agent.features.language.cli.encoder_settings import read_modules
-from agent.features.language.cli.language_conversion import is_generator, require_converter
+from agent.features.language.cli.language_conversion import LLAMA_PACKAGES, is_generator, require_converter
 from agent.features.language.cli.pipeline_support import PipelineSupport
 from agent.foundation.errors import UsageError
 from agent.wire.limits import BLOB_BYTES_MAX, OLDER_BLOB_BYTES_MAX
@@ -86,7 +86,7 @@ class ConvertedFolderDownload(FolderDownload):
                 why=f"its weights have {size(length)}, and the machine has {size(memory)} of memory",
                 mend="push it from a machine with more memory, or push a GGUF file, which is not converted",
             )
-        require_converter(root, ("onnx",) if is_rounded else PACKAGES)
+        require_converter(root, LLAMA_PACKAGES if is_rounded else PACKAGES)
 
 
 def converted_bits(precision: str | None) -> int:

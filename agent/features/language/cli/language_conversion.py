@@ -38,6 +38,8 @@ from agent.wire.limits import BLOB_BYTES_MAX
 EXPORTER = "agent.features.language.workers.convert.decoder_export"
 BUILDER = "agent.features.language.workers.convert.model_builder"
 PACKAGES = ("onnxruntime_genai", "transformers", "torch", "onnx_ir")
+LLAMA_PACKAGES = ("onnx", "transformers")
+"""Enough for a directory with a model that is like Llama; transformers builds its tokenizer."""
 DEFAULT_PRECISION_BYTES_MAX = 16 << 30
 """A larger model gets 4 bits unless its precision is given, so that it fits a GPU of 24 GB, and older sites take it."""
 PRECISION = "int8"
@@ -158,7 +160,7 @@ def _convert(path: Path, folder: Path, precision: str) -> bool:
     """
     if path.is_dir():
         checked_weights(path)
-    require_converter(path, ("onnx", "gguf") if path.is_file() else ("onnx",))
+    require_converter(path, ("onnx", "gguf") if path.is_file() else LLAMA_PACKAGES)
     done = _run(EXPORTER, path, folder, precision)
     if not done.failure:
         return True

@@ -8,9 +8,8 @@ from typing import Any
 
 from agent.cli.models.folder_files import read_json
 from agent.cli.shared.output import clean
-from agent.cli.shared.reporting import note
 from agent.drivers.processes.converter_process import run_converter
-from agent.drivers.system.extras import install_advice
+from agent.drivers.system.extras import INSTALLATION, missing_extra
 from agent.features.language.logic.decoder_metadata import TokenizerFiles
 from agent.foundation.errors import UsageError
 
@@ -20,10 +19,10 @@ _UNSUPPORTED = ("split_special_tokens", "sanitize_control_tokens")
 
 
 def read_tokenizer(folder: Path) -> TokenizerFiles:
-    """Return the tokenizer that transformers builds; where it cannot, ``tokenizer.json`` with a warning.
+    """Return the tokenizer that transformers builds, which often differs from ``tokenizer.json``.
 
     Raises:
-        UsageError: there is none, or sites could not tokenize as transformers does.
+        UsageError: there is none, it cannot be built here, or sites could not tokenize as transformers does.
     """
     config = read_json(folder / "tokenizer_config.json")
     if wrong := [name for name in _UNSUPPORTED if config.get(name)]:
@@ -35,33 +34,45 @@ def read_tokenizer(folder: Path) -> TokenizerFiles:
     if not (folder / "config.json").is_file() and "tokenizer_class" not in config:
         return _read(folder)  # nothing names a class, as for a GGUF file
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
-        if not (reason := _export(folder, Path(made))):
-            return _read(Path(made))
-    found = _read(folder, reason)
-    note(
-        f"atoll: tokenizer.json is used as it is, and may differ from the tokenizer that transformers builds: {reason}"
-    )
-    return found
+        _export(folder, Path(made))
+        return _read(Path(made))
 
 
-def _export(folder: Path, target: Path) -> str:
-    """Return why it has failed; empty if it has not."""
+def _export(folder: Path, target: Path) -> None:
     if find_spec("transformers") is None:
-        return f"transformers is not installed; {install_advice('language')}"
+        raise missing_extra(
+            INSTALLATION.converter_extra(["transformers"]),
+            ["transformers"],
+            f"the tokenizer of {folder} cannot be built here",
+            reason="tokenizer.json alone may give other tokens than the model has learned",
+        )
     done = run_converter(EXPORTER, folder, target, folder=target)
-    return clean(done.reason) if done.failure else ""
+    if not done.failure:
+        return
+    if not read_json(folder / "tokenizer.json"):
+        raise _no_tokenizer(folder, f"transformers cannot make one: {clean(done.reason)}")
+    raise UsageError(
+        f"transformers cannot build the tokenizer of {folder}",
+        why=clean(done.reason),
+        mend=(
+            "if tokenizer.json alone gives the right tokens, set tokenizer_class to TokenizersBackend in"
+            " tokenizer_config.json, and remove auto_map there"
+        ),
+    )
 
 
-def _read(folder: Path, reason: str = "") -> TokenizerFiles:
+def _no_tokenizer(folder: Path, why: str) -> UsageError:
+    return UsageError(
+        f"{folder} has no tokenizer.json",
+        why=why,
+        mend="download it too, or in Python: transformers.AutoTokenizer.from_pretrained(DIR).save_pretrained(DIR)",
+    )
+
+
+def _read(folder: Path) -> TokenizerFiles:
     tokenizer = read_json(folder / "tokenizer.json")
     if not tokenizer:
-        raise UsageError(
-            f"{folder} has no tokenizer.json",
-            why=f"transformers cannot make one: {reason}" if reason else "sites need it to tokenize texts",
-            mend=(
-                "download it too, or in Python: transformers.AutoTokenizer.from_pretrained(DIR).save_pretrained(DIR)"
-            ),
-        )
+        raise _no_tokenizer(folder, "sites need it to tokenize texts")
     config = read_json(folder / "tokenizer_config.json")
     if "added_tokens_decoder" not in config:
         config |= read_json(folder / "special_tokens_map.json")

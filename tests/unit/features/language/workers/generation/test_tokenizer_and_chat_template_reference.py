@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import sys
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
@@ -401,14 +402,26 @@ def test_a_vocabulary_of_sentencepiece_gives_the_tokens_of_sentencepiece(tmp_pat
         assert found == reference.encode(text, add_bos=True)
 
 
-def test_a_tokenizer_that_transformers_cannot_build_is_used_with_a_warning(tmp_path, capsys) -> None:
+def test_a_tokenizer_is_refused_without_transformers_which_would_build_another(tmp_path, monkeypatch) -> None:
+    (written := byte_level()).save(str(tmp_path / "tokenizer.json"))
+    (tmp_path / "tokenizer_config.json").write_text('{"tokenizer_class": "GPT2Tokenizer", "add_prefix_space": true}')
+    built = Tokenizer.from_str(read_tokenizer(tmp_path).text)
+    assert built.encode("The parcel").ids != written.encode("The parcel").ids
+    monkeypatch.setitem(sys.modules, "transformers", None)
+    with pytest.raises(UsageError, match="packages are missing: transformers"):
+        read_tokenizer(tmp_path)
+
+
+def test_a_tokenizer_that_transformers_cannot_build_is_refused_until_its_file_is_chosen(tmp_path) -> None:
     byte_level().save(str(tmp_path / "tokenizer.json"))
     config = {"tokenizer_class": "Own", "auto_map": {"AutoTokenizer": ["own.Own", None]}}
     (tmp_path / "own.py").write_text(f"open({str(tmp_path / 'ran')!r}, 'w')")
     (tmp_path / "tokenizer_config.json").write_text(json.dumps(config))
-    assert read_tokenizer(tmp_path).tokenizer["decoder"]["type"] == "ByteLevel"
-    assert "tokenizer.json is used as it is" in capsys.readouterr().err
+    with pytest.raises(UsageError, match="set tokenizer_class to TokenizersBackend"):
+        read_tokenizer(tmp_path)
     assert not (tmp_path / "ran").exists()
+    (tmp_path / "tokenizer_config.json").write_text('{"tokenizer_class": "TokenizersBackend"}')
+    assert read_tokenizer(tmp_path).tokenizer["decoder"]["type"] == "ByteLevel"
     (tmp_path / "tokenizer_config.json").write_text('{"split_special_tokens": true}')
     with pytest.raises(UsageError, match="sets split_special_tokens"):
         read_tokenizer(tmp_path)
