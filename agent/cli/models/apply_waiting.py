@@ -7,7 +7,6 @@ import argparse
 import math
 import time
 from collections.abc import Iterable
-from dataclasses import replace
 
 from agent.cli.models.absent_sites import list_absent_sites
 from agent.cli.models.push_waiting import POLL_RATIO, WaitTimeouts, read_site_ids, wait_until_served
@@ -57,7 +56,7 @@ def wait_for_deployments(caller: Caller, models: Iterable[str], patience: WaitTi
     """Return once the sites serve these models as the catalog says.
 
     Raises:
-        AtollError: a site refuses a version, a rollout has failed, or the time is over.
+        AtollError: a site refuses a version, too few sites live, a rollout has failed, or the time is over.
     """
     limit = patience.begin()
     with reporting_to(caller.reporter):
@@ -67,7 +66,8 @@ def wait_for_deployments(caller: Caller, models: Iterable[str], patience: WaitTi
             caller.reporter.progress("")
     if unheard:
         raise AtollError(
-            f"no living site may serve {abridged(unheard, NAMES_SHOWN_MAX)}",
+            f"too few living sites may serve {abridged(unheard, NAMES_SHOWN_MAX)}",
+            why="a deployment needs one, or as many as its `replicas`",
             mend="`atoll members` shows the sites and their places",
         )
 
@@ -94,13 +94,13 @@ def _wait_through_restarts(caller: Caller, model: str, patience: WaitTimeouts, l
 
 
 def _wait_for_model(caller: Caller, model: str, patience: WaitTimeouts, limit: WaitLimit) -> bool:
-    """Return False if no site that should serve the model is heard."""
+    """Return False if too few of the sites that should serve the model are heard."""
     deployment = find_body(caller.client, Deployment, "deployment", model)
     if deployment is None or not deployment.is_active:
         return True
     if reason := _why_not_awaited(caller.client, deployment):
         note(f"atoll: not waiting for {_named(deployment)}: {reason}")
-    elif not (expected := _list_expected(caller.client, deployment)):
+    elif len(expected := _list_expected(caller.client, deployment)) < max(1, deployment.replicas):
         return False
     elif is_rollout(deployment):
         _wait_for_rollout(caller, deployment, limit)
@@ -152,12 +152,6 @@ def _wait_for_sites(
     version = find_body(client, ModelVersion, "model", named)
     if version is None:
         raise AtollError(f"{named} is not in the catalog", mend="`atoll model list` shows what there is")
-    if len(sites) < deployment.replicas:
-        note(
-            f"atoll: WARNING: {named} should have {deployment.replicas} replicas, but only {len(sites)}"
-            " living sites fit"
-        )
-        deployment = replace(deployment, replicas=len(sites))
     site_ids = read_site_ids(client)
     expected = {name: site_ids.get(name, "") for name in sites}
     served = wait_until_served(caller, patience, expected, deployment, version, limit)

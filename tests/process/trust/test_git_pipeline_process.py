@@ -160,10 +160,11 @@ def check_absent_sites(repository, hub, shops):
     repository.commit(
         'name = "shop"\n[deployment.shop-price]\nversion = "2"\nsites = ["north", "south"]\nreplicas = 2\n'
     )
-    assert "should have 2 replicas, but only 1 living" in repository.run()
+    assert "too few living sites may serve shop-price" in repository.run(ok=False)
+    repository.commit(PRICE.format(2))
     shops[0].cli("leave")
     wait_for(lambda: hub.cli("members").stdout.count("left") >= 2, what="the hub hears that north has left")
-    assert "no living site may serve shop-price" in repository.run(ok=False)
+    assert "too few living sites may serve shop-price" in repository.run(ok=False)
 
 
 def test_the_pipeline_shows_applies_rolls_out_fails_and_prunes(tmp_path):

@@ -24,8 +24,8 @@ RUNNING = {
 }
 
 
-def wait(monkeypatch, row, **terms):
-    deployment = Deployment("m", "2", (), rollout=Rollout("1", **terms))
+def wait(monkeypatch, row, replicas=0, **terms):
+    deployment = Deployment("m", "2", (), replicas=replicas, rollout=Rollout("1", **terms))
     monkeypatch.setattr(apply_waiting, "find_body", lambda *_: deployment)
     client = Mock(get=Mock(return_value={"rollouts": [RUNNING | row], "members": []}))
     client.post.return_value = {"plans": [{"expected": ["shop"]}]}
@@ -51,6 +51,12 @@ def test_a_timeout_names_the_condition_that_the_rollout_waits_for(monkeypatch):
 def test_a_rollout_that_is_up_to_others_is_named_and_not_awaited(monkeypatch, capsys, row, terms, reason):
     wait(monkeypatch, row, **terms)
     assert f"not waiting for m:2: {reason}" in capsys.readouterr().err
+
+
+def test_waiting_fails_if_fewer_sites_live_than_the_deployment_has_replicas(monkeypatch):
+    wait(monkeypatch, {"established": "2"}, replicas=1)
+    with pytest.raises(AtollError, match="too few living sites may serve m"):
+        wait(monkeypatch, {"established": "2"}, replicas=2)
 
 
 def test_a_failed_rollout_fails_even_if_it_is_paused(monkeypatch):
