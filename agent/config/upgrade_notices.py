@@ -11,6 +11,7 @@ from agent.config.upgrade_steps import SiteContents, UpgradeStep
 from agent.wire.catalog_documents import Job, ModelVersion
 from agent.wire.documents.shared_dataset import SharedDataset
 from agent.wire.documents.stream import Stream
+from agent.wire.model_kinds import LIBRARY, ONNX
 
 NAMES_SHOWN_MAX: Final = 8
 
@@ -71,6 +72,13 @@ def _for_pushes(models: Sequence[ModelVersion]) -> Iterator[UpgradeStep]:
             "a push refuses a tabular model with open questions or an unavailable library version, a refitted"
             " clustering, and data files beside code; new versions get their declared types and FP64 outputs",
             "try each automated push; give --rows and --answers, and list data files in MANIFEST.in",
+        )
+    if any(model.kind in (ONNX, LIBRARY) for model in models):  # the catalog does not tell their library
+        yield UpgradeStep(
+            "lightgbm",
+            "a stored model of LightGBM whose categories are numbers may have them on the wrong columns, and then"
+            " keeps giving wrong predictions for JSON and CSV",
+            "push such a model again with --categories, or with --rows as Parquet",
         )
     if names := _name_some(model.name for model in models if model.residency and model.golden):
         yield UpgradeStep(

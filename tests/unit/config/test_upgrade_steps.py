@@ -11,6 +11,7 @@ from agent.config.release_comments import uncomment_present
 from agent.config.upgrade_notices import list_notices
 from agent.config.upgrade_steps import SiteContents, list_steps
 from agent.wire.catalog_documents import Job, ModelVersion
+from agent.wire.model_kinds import LIBRARY
 
 RECIPIENT = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
 KEYED = '[upstreams.rack]\nurl = "http://10.0.0.9/v1"\nkey_variable = "KEY"\n'
@@ -77,9 +78,10 @@ def find_notices(text="", **contents):
 def test_notices_are_about_what_the_cluster_has():
     model = ModelVersion("risk", "1", bytes(32), 1, "onnx", ("DE",), golden="{}")
     assert [*find_notices()] == [*find_notices(catalog=[replace(model, is_retired=True)])] == ["scripts"]
-    assert [*find_notices(catalog=[model])] == ["requests", "tensors", "pushes", "smoke-tests", "scripts"]
+    assert [*find_notices(catalog=[model])] == ["requests", "tensors", "pushes", "lightgbm", "smoke-tests", "scripts"]
     chat = replace(model, residency=(), is_language=True)
     assert [*find_notices(catalog=[chat], applications=1)] == ["language-models", "pushes", "usage", "scripts"]
+    assert "lightgbm" in find_notices(catalog=[model.as_kind(LIBRARY)])
     assert [*find_notices(f'{DATASET}[sources.door]\nurl = "https://door"\n')] == ["jobs", "streams", "scripts"]
 
 
