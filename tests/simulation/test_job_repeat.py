@@ -1,16 +1,22 @@
 """Simulated standing jobs."""
 
 from dataclasses import replace
+from functools import partial
 from random import Random
 
 import job_scenarios
 import pytest
 
+from agent.logic.federation.rounds.aggregator import OPENING_SOUGHT_S
+from agent.logic.federation.rounds.publication_check import LACKS_SERVED_METRICS
 from agent.logic.federation.state.events import AttemptEnded, BlobStored, Export, ForgetBlob, RowsCounted, WorkFailed
+from agent.logic.federation.state.job_register_transitions import ServedVersion
+from agent.simulation import job_fleet
 from agent.simulation.job_fleet import JobsUnderTest
-from agent.simulation.job_site_effects import SimulatedEffects
+from agent.simulation.job_site_effects import SimulatedContext, SimulatedEffects
 from agent.simulation.job_world import JobWorld, simulate
-from agent.wire.catalog_documents import Repeat
+from agent.wire.boosted_trees import Trees
+from agent.wire.catalog_documents import Job, Repeat
 from tests.effort import portion
 
 BAD = replace(job_scenarios.BAD, rounds=2, repeat=Repeat(2, 0.0, 3), train_mean_s=0.5, seconds=60.0, patience_s=3000.0)
@@ -208,6 +214,42 @@ def test_a_worse_cycle_is_held_back_and_the_next_starts_from_the_served_model_at
             assert loss < 0.15
             served = value.parameters
     assert held_back
+
+
+def test_no_forest_replaces_a_far_better_one_although_each_cycle_begins_anew(monkeypatch):
+    trees = Trees("y", ("x",), depth=2, bins=16, leaf_rows_min=1, l2=1.0)
+    monkeypatch.setattr(job_fleet, "Job", partial(Job, trees=trees))
+    job = Standing(is_gated=True)
+    job.after(300)
+    served = job.value.parameters
+    held_back = 0
+    for cycle in range(2, 14):
+        job.rows[cycle] = 10
+        _, version = job.after(300)
+        assert job.value.cycle.number == cycle
+        if version < cycle:
+            assert "worse than the served version" in job.value.reason
+            held_back += 1
+        else:
+            assert (served[0] - job.value.parameters[0]) / 257 < 0.15  # see ``metrics_of``
+            served = job.value.parameters
+    assert 0 < held_back < 12
+
+
+@pytest.mark.parametrize(("is_read", "versions"), [(True, 1), (False, 0)])
+def test_the_aggregator_waits_to_read_the_job_of_the_served_version_but_not_for_ever(monkeypatch, is_read, versions):
+    unread = True
+
+    def find_served(_context, new):
+        metrics = () if unread else (("score", 0.0), ("holdout", 500.0))
+        return ServedVersion(replace(new, id="earlier"), metrics, is_unread=unread)
+
+    monkeypatch.setattr(SimulatedContext, "find_served", find_served)
+    job = Standing(is_gated=True)
+    assert job.after(OPENING_SOUGHT_S - 10) == ("exporting", 0)
+    unread = not is_read
+    assert job.after(OPENING_SOUGHT_S) == ("resting", versions)
+    assert (LACKS_SERVED_METRICS in job.value.reason) != is_read
 
 
 def test_with_secure_sums_no_cycle_replaces_a_better_version_although_none_starts_from_it():

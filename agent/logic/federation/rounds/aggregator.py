@@ -475,7 +475,8 @@ class Aggregator:
         served = self._context.find_served(job)
         if not cycle.versions:
             return served
-        if not (job.privacy.secure_sum and cycle.served_metrics):  # see ``find_restart``
+        starts_elsewhere = job.privacy.secure_sum or job.trees  # see ``find_restart``
+        if not (starts_elsewhere and cycle.served_metrics):
             return None
         return replace(served or ServedVersion(), job=job, metrics=cycle.served_metrics, is_unread=False)
 

@@ -115,7 +115,7 @@ def check_start(job: Job, start: Measurement, result: Measurement, earlier: Metr
     ``earlier``: what the job of ``start`` has reported; it counts with ``Job.is_start_altered``.
     """
     if job.repeat and job.trees:
-        return ModelCheck(CheckResult.NOT_MEASURED, "each cycle grows its trees anew; use a rollout with better_on")
+        return ModelCheck(CheckResult.NOT_MEASURED, "each cycle grows its trees anew")
     check = _compare_on_same_rows(job, start, result, noise, "before training")
     if check.result == CheckResult.FAILED or not job.is_start_altered:
         return check
@@ -429,6 +429,7 @@ def find_restart(job: Job, value: JobValue, noise: float) -> Digest | None:
 
     Otherwise the next model would be compared with a bad start, and would replace the good version after all. A site
     joins only one secure sum from the same parameters, so such a job goes on, and has the check ``served`` instead.
+    So do trees, which each cycle grows anew.
     """
     if job.trees or job.privacy.secure_sum or job.publish_if_worse:
         return None
