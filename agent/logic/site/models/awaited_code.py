@@ -4,7 +4,7 @@ Changed code needs a new approval, which may take days. Until then the version s
 not announced. So all sites keep the former version as their default, as they do while a version is being fetched.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Container, Mapping
 
 from agent.logic.serving.named.model_names import load_version, needs_code
 from agent.logic.site.models.lifecycle import SiteModels
@@ -28,6 +28,7 @@ class AwaitedCode:
         self._index = index
         self._replaced: dict[bytes, ModelVersion] = {}
         """For the key of each version with code that may replace another, that other one."""
+        self._with_code: Collection[tuple[str, str]] = ()
         self._with_same_code: set[bytes] = set()
         self._named_by_admin: Container[str] = ()
 
@@ -45,6 +46,7 @@ class AwaitedCode:
             named_by_admin: the models whose next version an admin has chosen. That waits for no approval.
         """
         self._named_by_admin = named_by_admin
+        self._with_code = loads.keys()
         self._replaced = {}
         self._with_same_code = set()
         for (name, number), load in loads.items():
@@ -75,6 +77,12 @@ class AwaitedCode:
     def list_waiting(self) -> set[bytes]:
         """Return the keys of all such versions."""
         return set(filter(self.is_waiting, self._replaced.keys() & self._models.items.keys()))
+
+    def may_wait(self) -> bool:
+        """Whether a version lacks its code, and so has to wait if another site turns out to serve an earlier one."""
+        keys = (model_key(name, number) for name, number in self._with_code)
+        items = self._models.items
+        return any(self._runs_nowhere(items[key].version) for key in keys if key in items)
 
     def is_refused(self, version: ModelVersion) -> bool:
         """Whether this site has refused the code that a version needs, and no other site runs it."""

@@ -167,7 +167,7 @@ class ModelVersions:
         former += self._former_adapters([*chosen, *former])
         chosen += former
         kept = self.bases.without_baseless(self._kept_for_successor(chosen))
-        self.is_awaiting_successor = bool(kept or former or self.stand_ins.versions or self.awaited_code.list_waiting())
+        self.is_awaiting_successor = bool(kept or former or self.stand_ins.versions or self.awaited_code.may_wait())
         found = [*chosen, *kept]
         present = {(v.name, v.version) for v in found}
         moving = (move.served for move in self.handovers.kept.values())
@@ -191,7 +191,7 @@ class ModelVersions:
         loads = load_versions(self._catalog, self._site_jobs)
         trained = self._not_retired() if loads else []
         deployed = self._rollouts.deployed
-        served_elsewhere = {v.name: v for v, _ in trained if model_key(v.name, v.version) in self._index.ready}
+        served_elsewhere = [v for v, _ in trained if model_key(v.name, v.version) in self._index.ready]
         formers = {}
         named_by_admin = set()
         for version, _ in newest(trained):
@@ -203,10 +203,13 @@ class ModelVersions:
                 successor = deployment.version
                 if not deployed.is_from_job(deployment):
                     named_by_admin.add(version.name)
-            # A site that is new to the model must wait too, or others would follow its announcement.
             last = self.stand_ins.last_served().get(version.name)
-            former = served_elsewhere.get(version.name) if last is None else self._usable(last)
-            if former is not None and former.version != successor and not self._site_models.is_refused(former):
+            if last is not None and last.version != successor:
+                former = self._usable(last)
+            else:  # a site that is new to the model waits too, even if it has heard of the successor first
+                others = (v for v in reversed(served_elsewhere) if v.name == version.name and v.version != successor)
+                former = next(others, None)
+            if former is not None and not self._site_models.is_refused(former):
                 formers[version.name] = former
         self.awaited_code.update(formers, loads, named_by_admin)
 

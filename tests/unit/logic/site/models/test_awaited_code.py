@@ -104,6 +104,19 @@ def test_the_working_version_outlasts_further_jobs_a_new_site_and_a_restart(worl
     assert (world.defaults(), first.stage("old-load")) == ({"old"}, "ready")
 
 
+def test_a_site_without_memory_waits_too_although_it_hears_of_the_new_version_first(world):
+    world.publish("new", NEW_CODE, sites=("site-1", "site-2", "site-4"))
+    late = world.add()
+    world.meet(late, world.nodes[0])
+    world.run(3)
+    late.site.held |= {NEW_CODE, world.values["new"].exported}
+    for name in ("new", "old"):
+        late.site.site_jobs.machines[name].value = world.values[name]
+        late.site.site_blobs.schedule_update(world.now)
+        world.run(8)
+    assert (world.defaults(), local(late, "new").is_ready) == ({"old"}, False)
+
+
 def test_a_rollout_waits_for_the_code(world):
     world.nodes[0].site.held.add(model("1").manifest)
     assert not any(world.submit(world.nodes[0], model("1"), deployment("1")))
