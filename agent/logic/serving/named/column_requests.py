@@ -14,6 +14,7 @@ from agent.foundation.errors import UsageError
 from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.error_responses import TooLarge
+from agent.logic.serving.json_with_nan import refuse_repeated_keys
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.answer_columns import AnswerColumns, list_columns
 from agent.logic.serving.named.column_tensors import (
@@ -126,6 +127,7 @@ def read_column_request(message: Message, signature: Signature, ignored: Sequenc
             return None
     except (LookupError, TypeError, ValueError):
         return None
+    refuse_repeated_keys(text, header)
     try:
         if ignored:  # a copy has to compute again what the names have cached
             names = names.with_person_fields(ignored)

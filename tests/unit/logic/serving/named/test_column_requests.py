@@ -54,6 +54,12 @@ def test_tritons_client_sends_columns_in_any_order(shape, is_binary):
     assert result.as_numpy("probabilities").tolist() == [[0.75, 0.25], [0, 1]]
 
 
+def test_a_key_that_is_there_twice_is_refused():
+    body = json.dumps({"inputs": inputs()}).replace('"data":', '"data": [1, 2], "data":', 1)
+    with pytest.raises(UsageError, match="the key 'data' twice"):
+        read_column_request(Message(body.encode(), None), model(TABLE))
+
+
 def test_mlservers_data_frame_gets_a_data_frame():
     as_json = {"datatype": "BYTES", "data": ["27.5", "null"], "parameters": {"content_type": "pd_json"}}
     tensors = inputs(bmi=as_json, age={"data": [[61], [61]], "parameters": None})
