@@ -160,6 +160,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         slow_checks=[
             open_to_members(accuracy.check),
             open_to_members(lambda: check_copies(site, monotonic_s())),
+            open_to_members(lambda: health.check_sites_of_models(site)),
             no_data(load_part(EntryHealth)(site, tokens).check),
             no_data(lambda: [admin.check(), *health.refused_models(site, admin.troubles())]),
         ],

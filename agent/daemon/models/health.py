@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from agent.daemon.core.findings import Audience, Finding, for_each, problem_if
+from agent.daemon.core.site_names import NAMED_MAX, name_some
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.workers import Workers
 from agent.drivers.processes.child_process import ChildProcess
@@ -64,6 +65,24 @@ def unknown_model_checks(plan: WorkerPlan, catalog: Catalog) -> list[Finding]:
     unknown = [f"{setting} names the unknown model {name}" for setting, name in named if name not in known]
     remedy = "publish the model, or correct its name and restart the agent"
     return for_each("gpu-settings", "advice", unknown, remedy, readers=~Audience.ALERTS)
+
+
+def check_sites_of_models(site: Site) -> Iterator[Finding]:
+    """Name the models that nobody serves, and whose sites cannot say so. Those sites have their own alerts."""
+    deployed, sentences = site.versions.deployed(), []
+    for key, version in site.versions.in_use().items():
+        is_served = key in site.site_blobs.index.ready or key in site.site_models.items
+        if is_served or deployed.get(version.name) != version.version:
+            continue
+        if absent := site.site_blobs.file_places.list_absent_sites(version):
+            names = name_some(site, absent)
+            sentences.append(f"{version.name}:{version.version} is deployed only to sites that are off: {names}")
+    if sentences:
+        remedy = "start or recover those sites, or deploy the model to another one; atoll model status has its copies"
+        more = [f"so are {len(sentences) - NAMED_MAX} more"] if len(sentences) > NAMED_MAX else []
+        yield Finding(
+            "sites-of-models", "problem", "; ".join([*sentences[:NAMED_MAX], *more]), remedy, "cluster", Audience.DOCTOR
+        )
 
 
 def rollout_checks(site: Site) -> Iterator[Finding]:

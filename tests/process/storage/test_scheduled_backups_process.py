@@ -173,6 +173,7 @@ def test_an_only_copy_is_backed_up_within_its_residency_or_named_as_lacking(flee
     assert outcome == ["at risk", ["bonn", "lyon"], set()]
     assert "dataset notes" in note
     assert "do not fit into the room of the holders" in note
+    assert hub.cli("backups", "now", ok=False).returncode == 1
     fleet.bonn.configure(fleet.hidden)
     fleet.bonn.cli("reload")
     hub.cli("dataset", "remove", "notes")

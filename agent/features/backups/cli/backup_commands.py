@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.incomplete_reports import conclude_report
+from agent.cli.shared.incomplete_reports import INCOMPLETE, conclude_report
 from agent.cli.shared.output import clean, print_json, print_table, print_unanswered, size, utc
 from agent.cli.shared.text_files import create_private, unwritable
 from agent.drivers.system.age_keys import BackupKey
@@ -80,7 +80,9 @@ def back_up_now(args: argparse.Namespace) -> int:
         print_json(answer)
     else:
         print(f"backup {answer.id[:8]} ({size(answer.bytes)}) is verified and held at {clean(answer.held_at)}")
-    return 0
+    if answer.lacking:
+        print(f"{INCOMPLETE}: the backup lacks files that only this site has", file=sys.stderr)
+    return int(bool(answer.lacking))
 
 
 def fetch(args: argparse.Namespace) -> int:

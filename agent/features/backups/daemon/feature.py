@@ -121,6 +121,7 @@ class AdminBackups:
         made.state = standing.state
         made.held_at = standing.held_at
         made.note = standing.note
+        made.lacking = backup.description.lacking
         return made
 
     async def _fetch(self, digest: bytes) -> FetchedBackup:

@@ -43,6 +43,8 @@ class MadeBackup(BackupRow):
     state: str
     held_at: Sequence[str]
     note: str
+    lacking: str = ""
+    """Names what only this site has, and the backup does not."""
 
 
 class FetchedBackup(HeldBackup):

@@ -73,6 +73,17 @@ class FileLocations:
         groups = self._identities.groups
         return any(is_within(holder.claims.jurisdiction, version.residency, groups) for holder in holders)
 
+    def list_absent_sites(self, version: ModelVersion) -> list[SiteId]:
+        """Return the sites that are chosen to serve a version if all of them are off, and otherwise none."""
+        groups, deployments = self._identities.groups, self._list_deployments(version)
+        absent = []
+        for site, place, _ in self._list_sites() if deployments else ():
+            if all(selects(deployment, version.residency, place, groups) for deployment in deployments):
+                if self.living_record(site) is not None:
+                    return []
+                absent.append(site)
+        return absent
+
     def list_keepers(self, version: ModelVersion) -> list[SiteId]:
         """Return the sites that may keep a spare copy, best first. Those that fetch the files anyway cost nothing."""
         deployment = self._deployed.deployment(version.name)
@@ -128,7 +139,7 @@ class FileLocations:
         """
         groups, deployments = self._identities.groups, self._list_deployments(version)
         key, is_served = model_key(version.name, version.version), False
-        for place, ready in self._list_sites():
+        for _, place, ready in self._list_sites():
             selections = (selects(deployment, (), place, groups) for deployment in deployments)
             is_chosen = all(selections) if deployments else key in ready
             if is_chosen and is_within(place.jurisdiction, version.residency, groups):
@@ -154,12 +165,12 @@ class FileLocations:
         active = [deployment for deployment in needed if deployment is not None and deployment.is_active]
         return active if len(active) == len(needed) else []
 
-    def _list_sites(self) -> Iterator[tuple[SiteProperties, Container[bytes]]]:
+    def _list_sites(self) -> Iterator[tuple[SiteId, SiteProperties, Container[bytes]]]:
         """Yield each with the versions that it serves. Sites that are off count: a spare copy is made for that case."""
-        yield self._own_place, {served.key for served in self._swim.record.serving}
+        yield self._swim.record.site, self._own_place, {served.key for served in self._swim.record.serving}
         for site, member in self._swim.members().items():
             if (identity := self._identities.get(site)) is not None and not self._identities.is_gone(site):
-                yield place_of(identity.claims), member.ready
+                yield site, place_of(identity.claims), member.ready
 
 
 def _takes_spares(record: SiteRecord) -> bool:

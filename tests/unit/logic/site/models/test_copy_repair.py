@@ -6,6 +6,7 @@ import pytest
 
 from agent.daemon.core.findings import Audience
 from agent.daemon.models.file_copies import check_copies
+from agent.daemon.models.health import check_sites_of_models
 from agent.logic.membership.settings import Settings
 from agent.logic.site.site_events_and_effects import BlobDamaged, BlobFailed, BlobsFull, BlobStored, FetchBlob
 from agent.wire.capability_levels import Capability
@@ -77,6 +78,18 @@ def test_a_model_at_one_site_gets_exactly_one_more_copy_and_then_costs_no_calls(
     assert calls(world) == before
     assert len(before) < 12
     assert not alerts(world)
+
+
+def test_the_doctor_of_any_site_names_a_model_whose_sites_are_all_off(world):
+    first, other, _ = world.fleet("FR", "DE", "DE")
+    push(world)
+    assert not [*check_sites_of_models(other.site)]
+    world.down.add(first.site.me)
+    world.run(60)
+    (finding,) = check_sites_of_models(other.site)
+    assert (finding.severity, finding.evidence) == ("problem", "m:1 is deployed only to sites that are off: site-1")
+    world.submit(other, deployment(sites=("site-1", "site-2")))
+    assert not [*check_sites_of_models(other.site)]
 
 
 @pytest.mark.parametrize("lost", [0, 1])
