@@ -91,7 +91,12 @@ def more_work(cluster: Watched) -> None:
     constant = constant.replace("inputs * self.scale", "(inputs * self.scale).tanh()")
     classes = 'classes = { ill = ["0", "1"] }\n'
     cluster.submit(
-        "sized", SIZED.replace("SCALE", "self.scale = 0.1"), classes + SECURE, dataset="secure", publish="sized"
+        "sized",
+        SIZED.replace("SCALE", "self.scale = 0.1"),
+        classes + SECURE,
+        dataset="secure",
+        publish="sized",
+        publish_if_worse=True,
     )
     cluster.submit("constant", constant, dataset="few", publish="constant")
     cluster.submit(
@@ -114,7 +119,12 @@ def more_work(cluster: Watched) -> None:
     )
     cluster.submit("labels", PICTURES, f'classes = {{ label = ["well"] }}\n{SECURE}', dataset="pictures")
     cluster.submit(
-        "pictures", PICTURES, f'classes = {{ label = ["well", "*"] }}\n{SECURE}', dataset="pictures", publish="pictures"
+        "pictures",
+        PICTURES,
+        f'classes = {{ label = ["well", "*"] }}\n{SECURE}',
+        dataset="pictures",
+        publish="pictures",
+        publish_if_worse=True,
     )
     site = cluster.sites[0]
     for words in (("secure",), ("pictures",), ("noisy", "--epsilon", "1", "--columns", "name")):

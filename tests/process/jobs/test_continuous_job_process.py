@@ -191,6 +191,7 @@ def test_a_bad_label_is_named_until_it_is_corrected_and_a_new_class_comes_with_a
 
     table.write_text(good + "".join(f"{age},2\n" for age in range(90, 100)))
     keys += f'start = "{job}"\nclasses = {{ ill = ["0", "1", "2"] }}\npublish = "three"\n'
+    keys += "publish_if_worse = true\n"  # one round on ten outliers may well harm the model
     job = submit(sites, keys, CODE.replace("1, 2", "1, 3"))
     wait_until_served(sites, f"{job}.1", "three")
     berlin.cli("job", "cancel", job)

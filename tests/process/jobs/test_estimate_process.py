@@ -58,7 +58,7 @@ def test_a_shipped_recipe_is_estimated_too(sites: list[Daemon]) -> None:
     (file := sites[0].folder / "digits.toml").write_text('name = "d"\ndataset = "none"\nrecipe = "mnist-2nn"\n')
     found = sites[0].json("job", "submit", str(file), "--dry-run", "--train-seconds", "10")
     assert found["rests_on"]["parameters"].startswith("199,")
-    assert found["rests_on"]["sites"].startswith("2 sites are assumed")
+    assert found["rests_on"]["sites"].startswith("3 sites are assumed")  # as secure aggregation needs
     assert "--link-mbit" in found["rests_on"]["links"]
     assert 0 < found["busy_share"] < 1
 

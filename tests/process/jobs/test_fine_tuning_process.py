@@ -77,6 +77,7 @@ class Sites:
             tiny_base(folder / "base", tiny, dtype=torch.bfloat16, max_shard_size="50KB")
             text = re.sub(r'"hf:.*"', '"base"', re.sub(r"needs = .*", "", text))
             text = re.sub(r"rounds = .*", "rounds = 2", text)
+            text += "publish_if_worse = true\n"  # a tiny base with random weights learns nothing in two rounds
         (folder / "job.toml").write_text(text)
         words = [*SCRIPT, "job", "submit", str(folder / "job.toml"), "--json", "--config", str(first.config)]
         done = preloaded(for_sites=True).run(words, "", "", 600)

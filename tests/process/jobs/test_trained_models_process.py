@@ -161,7 +161,8 @@ def test_names_that_the_sites_refute_are_not_published(sites: list[Daemon], work
     """The code has no example either, and sites without data may be elected first."""
     (work / "change.py").write_text(CHANGE)
     (work / "change.toml").write_text(
-        'name = "change"\ncode = "change.py"\ndataset = "visits"\npublish = "change"\nrounds = 1'
+        'name = "change"\ncode = "change.py"\ndataset = "visits"\npublish = "change"\nrounds = 1\n'
+        "publish_if_worse = true"  # it does not train, and its random weight may be near 0
     )
     submitted = trained(sites, work / "change.toml")
     shown = sites[0].cli("job", "show", submitted["id"]).stdout
@@ -275,6 +276,7 @@ def test_the_packages_of_the_job_prepare_a_photo(sites: list[Daemon], work: Path
     (work / "timm_job.py").write_text(WITH_TIMM)
     (work / "timm_job.toml").write_text(
         'name = "timm"\ncode = "timm_job.py"\ndataset = "photos"\npublish = "timm"\nrounds = 1\n'
+        "publish_if_worse = true\n"  # one round from random weights
         f'needs = ["timm"]\nclasses = {{ label = {json.dumps(SCENES)} }}'
     )
     submitted, shop = trained(sites, work / "timm_job.toml"), sites[2]

@@ -207,6 +207,7 @@ def trained(site: Daemon, folder: Path, feature: str, more: str = "") -> None:
         "code": "wine.py",
         "dataset": "wines",
         "publish": name,
+        "publish_if_worse": True,  # one column and two rounds may not beat guessing
         "deploy_sites": ["here"],
         "rounds": 2,
         "epochs": 5,
