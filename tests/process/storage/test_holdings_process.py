@@ -426,8 +426,8 @@ def restore_shop(fleet):
     assert "refuse this site" not in str(shop.get("/1/status")["reasons"])
     shop.cli("dataset", "release", "visits")
     fleet.check("restore", said, warned=OMITTED | {"budgets", "audit_log"})
-    (row,) = (row for row in shop.json("audit", "report")["access"] if row["action"] == "backed up")
-    assert row["entries"] == 2
+    of_each_day = (row["entries"] for row in shop.json("audit", "report")["access"] if row["action"] == "backed up")
+    assert sum(of_each_day) == 2
 
 
 def retire(fleet):
