@@ -346,6 +346,7 @@ def _environment(folder: Path, threads: int) -> Mapping[str, str]:
         "OPENBLAS_NUM_THREADS": "1",  # otherwise its threads start before the sandbox
         "ORT_DISABLE_TELEMETRY": "1",
         "HF_HUB_OFFLINE": "1",  # otherwise transformers takes the sandbox's refusal for a damaged cache
+        "USE_HUB_KERNELS": "NO",  # otherwise it loads no model on a GPU, because it cannot download kernels
         "TORCH_CPP_LOG_LEVEL": "ERROR",  # otherwise it warns that there are no host names in a job's network
         "TORCH_DISABLE_NATIVE_JIT": "1",  # otherwise some products on a GPU start Triton's compiler, a process
         "JOBLIB_MULTIPROCESSING": "0",  # otherwise scikit-learn warns that the sandbox has no shared memory

@@ -20,7 +20,13 @@ from agent.foundation.text_file_encoding import decode_text
 from agent.wire.worker_settings import EngineSettings
 
 SANDBOX: Final = "agent.features.model_servers.workers.engines.python_sandbox"
-OFFLINE: Final = {"HF_HUB_OFFLINE": "1", "HF_HUB_DISABLE_TELEMETRY": "1", "DO_NOT_TRACK": "1", "PYTHONUNBUFFERED": "1"}
+OFFLINE: Final = {
+    "HF_HUB_OFFLINE": "1",
+    "USE_HUB_KERNELS": "NO",  # on a GPU, transformers would otherwise load no model without downloading kernels
+    "HF_HUB_DISABLE_TELEMETRY": "1",
+    "DO_NOT_TRACK": "1",
+    "PYTHONUNBUFFERED": "1",
+}
 """The sandbox has no network. These spare the engine the attempts."""
 
 

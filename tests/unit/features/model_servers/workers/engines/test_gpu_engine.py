@@ -61,6 +61,16 @@ def start():
         yield start_engine
 
 
+def test_transformers_in_an_engine_does_not_ask_the_hub_for_kernels(make, tmp_path, monkeypatch):
+    """It does that only on a GPU, and then loads no model."""
+    from transformers.integrations.hub_kernels import _kernels_enabled  # noqa: PLC0415 - it takes seconds
+
+    monkeypatch.delenv("USE_HUB_KERNELS", raising=False)
+    assert _kernels_enabled()
+    monkeypatch.setattr(os, "environ", make("vllm").make_command(tmp_path, []).environment)
+    assert not _kernels_enabled()
+
+
 def write_adapter(files, rank=8, **config):
     folder = Path(tempfile.mkdtemp(dir=files))
     (folder / "adapter_config.json").write_text(json.dumps({"r": rank} | config))
