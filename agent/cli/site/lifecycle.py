@@ -55,8 +55,10 @@ def run(args: argparse.Namespace) -> int:
 
 def _check_trial(layers: "Layers") -> None:
     from agent.drivers.system.installer_files import read_journal  # noqa: PLC0415 - only for ``run``
+    from agent.wire.installer_messages import Phase  # noqa: PLC0415 - as above
 
-    if not read_journal(Path(sys.prefix)).is_settled:
+    # The version that an installer returns to must start in any case.
+    if read_journal(Path(sys.prefix)).phase in (Phase.SWITCHING, Phase.TRYING):
         from agent.cli.upgrades.steps import refuse_unprepared  # noqa: PLC0415 - only while the installer tries it
 
         refuse_unprepared(layers)
