@@ -29,7 +29,7 @@ def new():
         make_member(new, old, tier="core")  # so it is the committee, and first to aggregate
         old.program = released_program(folder / "released", "ccaae4d7")
         rows = folder / "rows.csv"
-        rows.write_text("a,ill\n" + "".join(f"-1.{row:03},no\n1.{row:03},yes\n" for row in range(200)))
+        rows.write_text("a,ill\n" + "".join(f"-1.{row:04},no\n1.{row:04},yes\n" for row in range(200)))
         keys = f'path = "{rows}"\ncode = "signers"\nholdout = 0.2\n'
         new.configure(f"[datasets.both]\n{keys}")
         old.configure(f"[datasets.both]\n{keys}[datasets.only-old]\n{keys}")

@@ -36,7 +36,7 @@ def test_todays_program_lists_the_steps_of_a_running_released_site(sites):
     steps = {step["key"]: step["is_required"] for step in json.loads(done.stdout)["steps"]}
     of_settings = ("datasets.digits.privacy.secure_sum", "datasets.digits.models", "upgrades.needs_consent")
     of_storage = ("backups.recipients", "backups", "audit.keep_days")
-    of_users = ("clients", "requests", "tensors", "pushes", "jobs", "scripts")
+    of_users = ("requests", "tensors", "pushes", "lightgbm", "jobs", "scripts")
     assert steps == dict.fromkeys((*of_settings, *of_storage, *of_users), False)
 
 
