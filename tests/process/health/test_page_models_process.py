@@ -278,7 +278,7 @@ async def test_a_model_is_stopped_served_again_and_removed(hub, browser) -> None
 
 
 async def test_the_model_of_a_training_job_is_moved_and_removed(hub, browser) -> None:
-    submit_job(hub, rounds=1, sites_min=1, publish="trained")
+    submit_job(hub, rounds=1, sites_min=1, publish="trained", publish_if_worse=True)
     await browser.run("location.hash = '#/models/trained'")
     await browser.until("!!document.querySelector('.versions .good')")
     await shows(browser, "The training job that published it")

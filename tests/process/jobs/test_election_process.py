@@ -68,7 +68,7 @@ def test_a_site_without_a_part_learns_of_the_result_and_fetches_the_rounds_on_re
     for site in sites[3:]:  # keeps them off the committee
         site.cli("drain")
     wait_for(lambda: sites[0].alive() <= {"a", "b", "c"}, 30, "they drain", sites)
-    job = submit_job(sites[0], rounds=3, sites_min=1, publish="digits")
+    job = submit_job(sites[0], rounds=3, sites_min=1, publish="digits", publish_if_worse=True)
     for site in sites[3:]:
         site.cli("undrain")
     for site in sites:  # none of them is asked about the job

@@ -160,7 +160,7 @@ def test_a_version_that_a_shop_publishes_is_rolled_out_to_replicas_in_waves(site
 
 def test_a_job_that_one_shop_submits_has_its_result_at_another(sites):
     every, reader = list(sites.values()), sites["proxied"]
-    job = submit_job(sites["strict"], epochs=1, sites_min=len(every), publish="digits")
+    job = submit_job(sites["strict"], epochs=1, sites_min=len(every), publish="digits", publish_if_worse=True)
     wait_for(lambda: has_finished(view(reader, job)), 120, "all are counted", every)
     reader.cli("job", "result", job, "--out", str(reader.folder / "result"))
     assert {"metrics.csv", "model.onnx"} <= {path.name for path in (reader.folder / "result").iterdir()}

@@ -142,6 +142,7 @@ def test_its_job_trains_beside_an_older_site_and_deploys_to_its_sites(sites, tea
     berlin, paris, shop = sites
     path = berlin.folder / "job.toml"
     job = 'name = "digits"\nrecipe = "mnist-2nn"\ndataset = "digits"\nrounds = 1\nsites_min = 1\npublish = "{}"\n'
+    job += "publish_if_worse = true\n"  # one round on 100 digits is no better than guessing
     path.write_text(job.format("fraud-digits"))
     assert "may not submit training jobs" in berlin.cli("job", "submit", str(path), *team, ok=False).stderr
     berlin.cli("publisher", "change", "fraud", "--jobs")
