@@ -159,6 +159,7 @@ MACHINES = {
     "workers/sandbox/native_threads.py": {"_is_asleep"},
     "features/model_servers/workers/engines/llama_server/adapter_conversion.py": {"_read_config"},
     "features/model_servers/workers/engines/llama_server/dry_run.py": {"rehearse"},
+    "features/model_servers/workers/cache_owner.py": {"CacheOwner.claim"},
     "workers/data/parquet.py": {"read_parquet"},
     "features/model_servers/workers/engines/gpu_engine.py": {"_find_changed_encoder"},
     "features/model_servers/workers/engines/sglang.py": {"Sglang.check_adapter", "Sglang.list_variables"},
