@@ -24,7 +24,7 @@ def warn_of_unheard_login_sites(client: AdminClient) -> bool:
     """An earlier run may have changed the catalog at another site of the login; returns whether one is not heard."""
     if not (others := client.list_other_sites()):
         return False
-    members = (member for member in _list_absent(client) if bytes.fromhex(member.site) in others)
+    members = (member for member in _list_absent(list_members(client)) if bytes.fromhex(member.site) in others)
     if names := [clean(member.name) for member in members]:
         note(
             f"atoll: WARNING: {client.this_site} does not hear {abridged(names, NAMES_SHOWN_MAX)}, so it may lack"
@@ -57,18 +57,18 @@ def list_to_sign_again(caller: Caller, unchanged: Iterable[Body]) -> list[Deploy
     ]
 
 
-def list_absent_sites(client: AdminClient, deployment: Deployment) -> list[str]:
+def list_absent_sites(members: Iterable[MemberRow], deployment: Deployment) -> list[str]:
     """Return the absent sites that should serve a deployment. With replicas, others take their place."""
     if deployment.replicas:
         return []
     return [
         clean(member.name)
-        for member in _list_absent(client)
+        for member in _list_absent(members)
         if not deployment.sites or {member.name, *member.aliases}.intersection(deployment.sites)
         if not deployment.regions or member.region in deployment.regions
         if not deployment.tiers or member.tier in deployment.tiers
     ]
 
 
-def _list_absent(client: AdminClient) -> list[MemberRow]:
-    return [member for member in list_members(client) if member.status not in HEARD]
+def _list_absent(members: Iterable[MemberRow]) -> list[MemberRow]:
+    return [member for member in members if member.status not in HEARD]

@@ -6,14 +6,14 @@ It also waits for deployments that the file has not changed, so that a pipeline 
 import argparse
 import math
 import time
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from agent.cli.models.absent_sites import list_absent_sites
-from agent.cli.models.push_waiting import POLL_RATIO, WaitTimeouts, read_site_ids, wait_until_served
-from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, plan_changes
+from agent.cli.models.deployment_survey import DeploymentSurvey
+from agent.cli.models.push_waiting import POLL_RATIO, WaitTimeouts, judge_readiness, wait_until_served
+from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.models.scaling_reports import open_scaling_reports
 from agent.cli.shared.caller import Caller
-from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.download_progress import DownloadWatch
 from agent.cli.shared.model_queries import list_rollouts
@@ -52,16 +52,16 @@ def read_patience(args: argparse.Namespace) -> WaitTimeouts | None:
     return None
 
 
-def wait_for_deployments(caller: Caller, models: Iterable[str], patience: WaitTimeouts) -> None:
+def wait_for_deployments(caller: Caller, models: Sequence[str], patience: WaitTimeouts) -> None:
     """Return once the sites serve these models as the catalog says.
 
     Raises:
         AtollError: a site refuses a version, too few sites live, a rollout has failed, or the time is over.
     """
-    limit = patience.begin()
+    limit, survey = patience.begin(), DeploymentSurvey(caller.client, models)
     with reporting_to(caller.reporter):
         try:
-            unheard = [model for model in models if not _wait_through_restarts(caller, model, patience, limit)]
+            unheard = [model for model in models if not _wait_through_restarts(caller, survey, model, patience, limit)]
         finally:
             caller.reporter.progress("")
     if unheard:
@@ -72,12 +72,14 @@ def wait_for_deployments(caller: Caller, models: Iterable[str], patience: WaitTi
         )
 
 
-def _wait_through_restarts(caller: Caller, model: str, patience: WaitTimeouts, limit: WaitLimit) -> bool:
+def _wait_through_restarts(
+    caller: Caller, survey: DeploymentSurvey, model: str, patience: WaitTimeouts, limit: WaitLimit
+) -> bool:
     """As ``_wait_for_model``. A site that has just restarted needs a moment to hear the others."""
     lost_at = -math.inf
     while True:
         try:
-            is_heard = _wait_for_model(caller, model, patience, limit)
+            is_heard = _wait_for_model(caller, survey, model, patience, limit)
             if is_heard or limit.is_over or time.monotonic() > lost_at + REJOIN_S:
                 return is_heard
         except Unreachable as error:
@@ -91,32 +93,49 @@ def _wait_through_restarts(caller: Caller, model: str, patience: WaitTimeouts, l
                 note(f"atoll: {clean(error.what)}; waiting for it")
             lost_at = time.monotonic()
         time.sleep(POLL_S)
+        survey.expire()
 
 
-def _wait_for_model(caller: Caller, model: str, patience: WaitTimeouts, limit: WaitLimit) -> bool:
+def _wait_for_model(
+    caller: Caller, survey: DeploymentSurvey, model: str, patience: WaitTimeouts, limit: WaitLimit
+) -> bool:
     """Return False if too few of the sites that should serve the model are heard."""
-    deployment = find_body(caller.client, Deployment, "deployment", model)
-    if deployment is None or not deployment.is_active:
+    survey.refresh()
+    deployment = survey.deployments.get(model)
+    if deployment is None:
         return True
+    version = survey.versions.get((model, deployment.version))
     if reason := _why_not_awaited(caller.client, deployment):
         note(f"atoll: not waiting for {_named(deployment)}: {reason}")
-    elif len(expected := _list_expected(caller.client, deployment)) < max(1, deployment.replicas):
+    elif version is None or model not in survey.plans:
+        raise AtollError(f"{_named(deployment)} is not in the catalog", mend="`atoll model list` shows what there is")
+    elif len(expected := _list_expected(caller.client, survey, deployment, version)) < max(1, deployment.replicas):
         return False
     elif is_rollout(deployment):
         _wait_for_rollout(caller, deployment, limit)
     else:
-        _wait_for_sites(caller, deployment, expected, patience, limit)
+        ready = _list_ready_if_served(survey, deployment, version, expected)
+        if not ready:
+            site_ids = {member.name: member.site for member in survey.members}
+            sites = {name: site_ids.get(name, "") for name in expected}
+            served = wait_until_served(caller, patience, sites, deployment, version, limit)
+            if served.failure:
+                raise served.failure
+            ready = [*served.ready]
+        if ready:
+            caller.reporter.step(f"{_named(deployment)} is ready: {abridged(ready, ROWS_MAX)}")
     return True
 
 
-def _list_expected(client: AdminClient, deployment: Deployment) -> list[str]:
+def _list_expected(
+    client: AdminClient, survey: DeploymentSurvey, deployment: Deployment, version: ModelVersion
+) -> list[str]:
     """Return the living sites that are to serve a deployment, after naming the absent ones."""
-    if absent := list_absent_sites(client, deployment):
+    if absent := list_absent_sites(survey.members, deployment):
         names = abridged(absent, NAMES_SHOWN_MAX)
         note(f"atoll: not waiting for {_named(deployment)} at {names}, which {client.this_site} does not hear")
-    (plan,), _ = plan_changes(client, [(deployment,)])
-    version = find_body(client, ModelVersion, "model", f"{deployment.model}:{deployment.version}")
-    if plan.older and version is not None and len(version.files) > OLDER_MODEL_FILES_MAX:
+    plan = survey.plans[deployment.model]
+    if plan.older and len(version.files) > OLDER_MODEL_FILES_MAX:
         names = abridged(plan.older, NAMES_SHOWN_MAX)
         why = f"releases before 0.6 take models of up to {OLDER_MODEL_FILES_MAX} files"
         note(f"atoll: not waiting for {_named(deployment)} at {names}: {why}")
@@ -145,20 +164,16 @@ def _why_not_awaited(client: AdminClient, deployment: Deployment) -> str:
     return "each site compares it on its own labels" if terms.better_on else ""
 
 
-def _wait_for_sites(
-    caller: Caller, deployment: Deployment, sites: list[str], patience: WaitTimeouts, limit: WaitLimit
-) -> None:
-    client, named = caller.client, _named(deployment)
-    version = find_body(client, ModelVersion, "model", named)
-    if version is None:
-        raise AtollError(f"{named} is not in the catalog", mend="`atoll model list` shows what there is")
-    site_ids = read_site_ids(client)
-    expected = {name: site_ids.get(name, "") for name in sites}
-    served = wait_until_served(caller, patience, expected, deployment, version, limit)
-    if served.failure:
-        raise served.failure
-    if served.ready:
-        caller.reporter.step(f"{named} is ready: {abridged(served.ready, ROWS_MAX)}")
+def _list_ready_if_served(
+    survey: DeploymentSurvey, deployment: Deployment, version: ModelVersion, expected: Sequence[str]
+) -> list[str]:
+    """Return the sites that serve the version; none if there is something to wait for or to report."""
+    places = survey.places.get((version.name, version.version), [])
+    state = judge_readiness(places, expected, deployment, version)
+    ready = [place.name for place in state.places]
+    drained = {member.name for member in survey.members if member.status == "draining"}
+    is_served = state.is_settled and all(place.state == "ready" for place in places) and not drained.issuperset(ready)
+    return ready if is_served else []
 
 
 def _wait_for_rollout(caller: Caller, deployment: Deployment, limit: WaitLimit) -> None:

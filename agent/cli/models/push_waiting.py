@@ -162,7 +162,7 @@ def wait_until_served(
         places = _places(listed, version.name, version.version)
         if new_names := {place.name for place in places} - seen:
             expected, seen = _present_names(client, site_ids), seen | new_names
-        state = _readiness(places, expected, deployment, version)
+        state = judge_readiness(places, expected, deployment, version)
         took_s = time.monotonic() - before
         may_recover = patience.may_return_files and took_s < min(FETCH_AGAIN_S, patience.timeout_s)
         if state.is_settled and not (may_recover and _is_recovering(client, state, version)):
@@ -307,7 +307,7 @@ def _require_ours(rows: Sequence[ListedVersion], version: ModelVersion) -> None:
             raise content_differs(version.name, version.version, taken)
 
 
-def _readiness(
+def judge_readiness(
     places: Sequence[ModelAtSite], expected: Sequence[str], deployment: Deployment, version: ModelVersion
 ) -> Readiness:
     """Return how far the sites are that the push is for; what others have done with the model does not count."""
