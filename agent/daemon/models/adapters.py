@@ -195,8 +195,7 @@ class Adapters:
             case True:
                 sent.add(key)
             case False:
-                if is_awaited():
-                    worker.kill("it takes no more adapters")  # the next one gets them all
+                pass  # it is no longer wanted, or the next process gets them all
             case BlobDamaged() as damaged:
                 self._feed(damaged)
             case ModelFailed() as failed:

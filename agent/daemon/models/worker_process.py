@@ -42,6 +42,8 @@ from agent.wire.worker_settings import WorkerSettings
 IDLE_WAIT_S = 10.0
 """A worker that is to be renewed gets this long to become idle. After that, the gateway repeats its requests."""
 IDLE_LOOK_S = 0.05
+UNSENT_LOADS_MAX = 256
+"""Each keeps its files open until the worker's channel takes them."""
 
 Report = WorkerReady | ModelLoaded | ModelRefused | ModelUnreadable
 EngineReport = EngineStarts | EngineCapacity | AdapterLoaded | AdapterInMemory
@@ -130,6 +132,7 @@ class WorkerProcess:
         self._oom_kills = 0
         """The machine's count of out-of-memory kills when the worker started."""
         self._is_stopped = False
+        self._load_turns = asyncio.Semaphore(UNSENT_LOADS_MAX)
 
     def configure(self, settings: WorkerSettings) -> None:
         """Send its settings again."""
@@ -152,6 +155,20 @@ class WorkerProcess:
 
         Returns whether the files were sent, or what is wrong with them.
         """
+        pid = self.child.pid
+        async with self._load_turns:
+            if not await self.child.drain() or self.child.pid != pid:  # a new process gets its own loads
+                return False
+            return await self._send_files(files, version, providers, is_awaited, judged)
+
+    async def _send_files(
+        self,
+        files: ModelFiles,
+        version: ModelVersion,
+        providers: tuple[str, ...],
+        is_awaited: Callable[[], bool],
+        judged: AccuracyRequirement | None,
+    ) -> BlobDamaged | ModelFailed | bool:
         key = model_key(version.name, version.version)
         with closed_afterwards() as descriptors:
             try:

@@ -23,7 +23,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.memory_tuning import resident_bytes
 from agent.drivers.system.python_command import code_path
 from agent.foundation.backoff import Backoff
-from agent.foundation.errors import AtollError
+from agent.foundation.errors import AtollError, Busy
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.hang_criteria import IDLE_LOOKS, Liveness
 from agent.wire.answers.status import Process
@@ -37,6 +37,8 @@ STOP_TIMEOUT_S = 1.5
 """Time between SIGTERM and SIGKILL; the whole site stops within 5 s."""
 START_LOOKS = 60
 """Checks for which a starting child may wait for a device or a lock before its first message."""
+BACKLOG_FRAMES_MAX = 65_536
+"""Messages that may wait for a child. One change of the catalog can bring several for each of thousands of models."""
 KEPT_VARIABLES = (
     "PATH",
     "HOME",
@@ -190,7 +192,7 @@ class ChildProcess:
         except OSError as error:
             return f"cannot be started: {error}"
         self._process = process
-        self._channel = channel = Channel(connection)
+        self._channel = channel = Channel(connection, BACKLOG_FRAMES_MAX)
         self.post(self._settings, self._descriptors)
         if self._is_ended():
             await self._end(process)
@@ -254,18 +256,27 @@ class ChildProcess:
 
     async def send(self, data: bytes) -> bool:
         """As ``post``, but wait until the kernel has taken the message or the child is gone."""
+        return self.post(data) and await self.drain()
+
+    async def drain(self) -> bool:
+        """Wait until the kernel has taken the messages so far; False if the child is gone."""
         if self._channel is not None:
             with contextlib.suppress(AtollError):
-                await self._channel.send(data)
+                await self._channel.drain()
                 return True
         return False
 
     def post(self, data: bytes, descriptors: Sequence[int] = ()) -> bool:
-        """Send to the child; False if it is not running."""
+        """Send to the child; False if it is not running, or is ended because it does not read."""
         if self._channel is None:
             return False
         try:
             self._channel.post(data, descriptors)
+        except Busy:
+            # It must not go on without this message. The next process is told everything anew.
+            self._hang = f"{BACKLOG_FRAMES_MAX:,} messages waited for it"
+            self.kill()
+            return False
         except AtollError:
             return False
         return True

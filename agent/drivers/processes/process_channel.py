@@ -45,10 +45,10 @@ class _Outgoing:
 class Channel:
     """One end of a channel in an asyncio (or uvloop) loop. One task receives; any task may send."""
 
-    def __init__(self, connection: socket.socket) -> None:
+    def __init__(self, connection: socket.socket, frames_max: int = QUEUE_FRAMES_MAX) -> None:
         """Take over ``connection`` (a connected AF_UNIX stream socket); needs a running loop."""
         connection.setblocking(False)
-        self._connection = connection
+        self._connection, self._frames_max = connection, frames_max
         self._loop = asyncio.get_running_loop()
         self._assembly = FrameAssembler()
         self._outgoing: deque[_Outgoing] = deque()
@@ -71,9 +71,13 @@ class Channel:
 
         Raises:
             Unreachable: the other process is gone.
-            Busy: ``QUEUE_FRAMES_MAX`` frames are queued.
+            Busy: ``frames_max`` frames are queued.
         """
         self.post(data, descriptors)
+        await self.drain()
+
+    async def drain(self) -> None:
+        """Wait until the frames that are queued now are sent; raises ``Unreachable`` if the other process goes."""
         if self._outgoing:
             await shield(self._outgoing[-1].done)
 
@@ -95,7 +99,7 @@ class Channel:
     def _check(self) -> None:
         if self._is_closed:
             raise closed_error()
-        if len(self._outgoing) >= QUEUE_FRAMES_MAX:
+        if len(self._outgoing) >= self._frames_max:
             raise Busy("the channel is full", why="the other process does not read")
 
     def _take_later(self) -> bytes:

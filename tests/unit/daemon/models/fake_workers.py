@@ -46,6 +46,9 @@ class Child:
         self.sent.append(TO_WORKER.unpack(data))
         return True
 
+    async def drain(self):
+        return True
+
     def configure(self, settings):
         self.settings = TO_WORKER.unpack(settings)
 

@@ -68,6 +68,24 @@ async def test_messages_pass_both_ways(kept: Kept) -> None:
     assert [await kept.got.get(), await kept.got.get()] == [b"one", b"two"]
 
 
+async def test_a_burst_of_messages_reaches_a_child_that_is_busy_meanwhile(kept: Kept) -> None:
+    pid = await kept.up()
+    os.kill(pid, signal.SIGSTOP)
+    burst = [b"%d" % number for number in range(5000)]
+    are_posted = [*map(kept.child.post, burst)]
+    os.kill(pid, signal.SIGCONT)
+    assert all(are_posted)
+    assert [await kept.got.get() for _ in burst] == burst
+
+
+async def test_a_child_that_would_miss_a_message_is_replaced(kept: Kept) -> None:
+    first = await kept.up()
+    os.kill(first, signal.SIGSTOP)
+    assert not all(kept.child.post(b"unread") for _ in range(2 * child_module.BACKLOG_FRAMES_MAX))
+    assert "messages waited for it" in await kept.gone.get()
+    assert await kept.up() != first
+
+
 async def test_settings_are_sent_again_if_they_differ_and_the_next_process_starts_with_them(kept: Kept) -> None:
     first = await kept.up()
     kept.child.configure(b"up")
