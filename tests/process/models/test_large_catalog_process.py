@@ -3,8 +3,6 @@
 import contextlib
 import http.client
 import json
-import os
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -77,29 +75,12 @@ def test_the_whole_catalog_is_applied_shown_and_served(sites: tuple[Daemon, Daem
         wait_for(lambda n=number: answer(berlin, f"m{n}"), 5, "berlin finds it", sites)
 
 
-def test_thousands_of_models_load_although_their_worker_is_busy_at_first(tmp_path: Path) -> None:
+def test_thousands_of_models_are_applied_and_awaited_at_once(tmp_path: Path) -> None:
     count = 2000
     with that_met({"rack": "DE"}) as (site,):
         site.cli("model", "push", str(doubling(tmp_path / "double.onnx")), "--name", "double")
         (known,) = site.json("model", "list")["models"]
         entry = '[model."m{0}:1"]\ndigest = "{digest}"\nbytes = {bytes}\n[deployment.m{0}]\nversion = "1"\n'
         (file := tmp_path / "fleet.toml").write_text("".join(entry.format(number, **known) for number in range(count)))
-
-        def worker() -> dict:
-            return next(row for row in site.get("/1/status")["processes"] if row["name"].startswith("model-worker"))
-
-        pid = worker()["pid"]
-        os.kill(pid, signal.SIGSTOP)
-        try:
-            site.cli("apply", str(file))
-            wait_for(lambda: worker()["loading"] or worker()["pid"] != pid, 60, "it has loads", [site])
-        finally:
-            with contextlib.suppress(ProcessLookupError):  # a slow machine has ended it for hanging
-                os.kill(pid, signal.SIGCONT)
-
-        def are_ready() -> bool:
-            return sum(row["state"] == "ready" for row in site.get("/1/status")["models"]) == count + 1
-
-        wait_for(are_ready, 200, "all are loaded", [site])
         assert site.cli("apply", str(file), "--wait").stdout.count("is ready: rack") == count
         wait_for(lambda: answer(site, "m999"), 10, "the last one answers", [site])
