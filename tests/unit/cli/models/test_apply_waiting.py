@@ -34,12 +34,12 @@ def wait(row, replicas=0, **terms):
 
 def site_with(deployments, state="ready", rollouts=()):
     """A client of the site "shop", where each of the deployments has this state."""
-    versions = [ModelVersion(one.model, one.version, bytes(32), 1, "onnx", ()) for one in deployments]
+    versions = [ModelVersion(body.model, body.version, bytes(32), 1, "onnx", ()) for body in deployments]
     listed = {"digest": bytes(32).hex(), "sites": [{"name": "shop", "state": state, "reason": "it is damaged"}]}
     answers = {
         "documents": [{"body": b64encode(BODIES.pack(body)).decode()} for body in (*deployments, *versions)],
         "members": [{"name": "shop", "site": "ab", "status": "alive"}],
-        "models": [listed | {"name": one.model, "version": one.version} for one in deployments],
+        "models": [listed | {"name": body.model, "version": body.version} for body in deployments],
         "rollouts": [*rollouts],
         "reason": "it is damaged",
     }
