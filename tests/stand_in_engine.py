@@ -32,6 +32,8 @@ from typing import Any, NoReturn
 CORE = "stand-in-core"
 POISON = "poison"
 LATE_CRASH = "late-crash"
+DYING_DELAY_S = float(os.environ.get("STAND_IN_DYING_DELAY_S", "0"))
+"""On a busy machine, the server of vLLM takes this much longer to tell that its core is dead, and to end."""
 CONTEXT = 4096
 STUCK_RANK = 7
 """As vLLM, it never ends the unloading of an adapter with this rank."""
@@ -146,7 +148,7 @@ class Core:
         self.is_dead = True
         if IS_VLLM:
             log("vllm.v1.engine.exceptions.EngineDeadError: EngineCore encountered an issue.", "ERROR")
-            time.sleep(5)
+            time.sleep(5 + DYING_DELAY_S)
             os._exit(0)
         os.kill(os.getpid(), signal.SIGKILL)
 
@@ -209,6 +211,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         core = self.core
         if self.path == "/health":
+            time.sleep(DYING_DELAY_S if core.is_dead else 0)
             self.reply(503 if core.is_dead else 200)
         elif self.path == "/metrics" and (IS_VLLM or core.arguments.enable_metrics):
             self.reply(200, core.format_metrics())

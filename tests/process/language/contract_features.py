@@ -113,17 +113,22 @@ def limit_beyond_context(client, model):
         assert (answer.text, answer.ending) == (GREETING, "stop")
 
 
+def length_that_fills_context():
+    return CONTEXT + 1 - count_prompt(asking("x"), thinks=False)
+
+
 @feature("`context_length_exceeded` for a long prompt")
 def long_prompt(client, model):
-    with pytest.raises((openai.BadRequestError, anthropic.BadRequestError), match="prompt is too long") as refused:
-        client.ask(model, asking("x" * CONTEXT))
-    if isinstance(client, ChatClient):
-        assert refused.value.code == "context_length_exceeded"
+    for length in (CONTEXT, length_that_fills_context()):
+        with pytest.raises((openai.BadRequestError, anthropic.BadRequestError), match="prompt is too long") as refused:
+            client.ask(model, asking("x" * length))
+        if isinstance(client, ChatClient):
+            assert refused.value.code == "context_length_exceeded"
 
 
 @feature("counting tokens, also beyond the context", clients=MESSAGES)
 def count_tokens(client, model):
-    for length in (1, CONTEXT - 30, 3 * CONTEXT):
+    for length in (1, CONTEXT - 30, length_that_fills_context(), 3 * CONTEXT):
         question = asking("x" * length)
         assert client.count_tokens(model, question) == count_prompt(question, thinks=False)
         counted = client.openai.responses.input_tokens.count(model=model, input="x" * length)

@@ -7,12 +7,13 @@ from contextlib import contextmanager
 
 import httpx
 import parrots
+import psutil
 import pytest
 from daemon_cluster import that_met, wait_for
 from engine_sites import give_gpu
 
 from tests.stand_in_cuda import atoll_for_cuda, build_cuda
-from tests.stand_in_engine import LATE_CRASH, POISON, install_stand_in
+from tests.stand_in_engine import CORE, LATE_CRASH, POISON, install_stand_in
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 CRASHED = "engine_crashed"
@@ -103,13 +104,14 @@ def test_an_application_that_keeps_crashing_engines_is_paused_and_named(sites):
 
 
 @contextmanager
-def start_rack(folder, load_s):
+def start_rack(folder, load_s, token_s=0.1, dying_delay_s=0):
     """Yield a rack that serves the model, and an office that forwards to it."""
 
     def settings(site):
         if site.name == "rack":
             section = f'program = "{install_stand_in(site.folder / "engine", "vllm")}"'
-            variables = f'["STAND_IN_TOKEN_S=0.1", "STAND_IN_LOAD_S={load_s}"]'
+            variables = [f"STAND_IN_TOKEN_S={token_s}", f"STAND_IN_LOAD_S={load_s}"]
+            variables.append(f"STAND_IN_DYING_DELAY_S={dying_delay_s}")
             give_gpu(site, f"[engines.vllm]\n{section}\nvariables = {variables}")
 
     with that_met({"rack": "DE", "office": "DE"}, settings) as (rack, office):
@@ -155,6 +157,15 @@ def test_a_crash_in_the_middle_of_an_answer_is_not_blamed_on_a_later_request(tmp
             ends = count_ends([rack])
             assert ask(rack, f"shop-{is_stream}", LATE_CRASH, max_tokens=40).json()["error"]["code"] == CRASHED
             assert count_ends([rack]) == ends
+
+
+def test_a_stream_that_has_not_begun_outlasts_an_engine_that_dies_slowly(tmp_path):
+    with start_rack(tmp_path, load_s=0, token_s=4, dying_delay_s=25) as (rack, _), ThreadPoolExecutor() as threads:
+        (core,) = [child for child in psutil.Process(rack.process.pid).children(recursive=True) if child.name() == CORE]
+        answer = threads.submit(ask, rack, "bank", max_tokens=1, stream=True)
+        time.sleep(2)  # its first token takes four seconds
+        core.kill()
+        assert '"stop"' in answer.result().text
 
 
 def test_the_culprit_does_not_reach_a_second_copy_at_the_same_site(tmp_path):

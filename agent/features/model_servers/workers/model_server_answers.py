@@ -342,7 +342,10 @@ class ServerAnswers:
             if not is_last and reading.has_text and not reading.error_status:
                 self._pool.heard(attempt.turn)
         # The gateway takes a token for progress. Only keepalives have this one, so it is never billed.
-        ran = attempt.ran = measure_exchange(exchange, int(is_keepalive and exchange.is_presumed))
+        ran = measure_exchange(exchange, int(is_keepalive and exchange.is_presumed))
+        if is_keepalive:  # the gateway would end the stream with it, in place of the error that is still being judged
+            ran = replace(ran, error_status=attempt.ran.error_status)
+        attempt.ran = ran
         if is_last:
             attempt.ending = ending_of_answer(ran)
             if not reading.error_status:

@@ -22,6 +22,7 @@ from agent.features.language.logic.repeated_turns import has_repeated_turns, joi
 from agent.features.language.logic.server_errors import ServerError, read_error_response
 from agent.features.language.logic.several_choices import SeveralChoices, may_have_several
 from agent.features.language.logic.text_request import read_stop
+from agent.features.language.logic.token_estimates import TOKEN_LIMITS
 from agent.features.language.logic.translation.routes import COUNT, NAME_STOP, ROUTES, read_original
 from agent.features.language.workers.request_json import handle_requests
 from agent.features.model_servers.drivers.http_response_reader import ResponseReader
@@ -95,6 +96,8 @@ LOSSES_MAX: Final = 5
 """Ends of its engine that a request waits out. One batch of culprits causes at most three."""
 TEMPLATE_REFUSES: Final = frozenset({400, 500})
 """Statuses with which servers tell that the chat template has raised an error."""
+NO_ROOM: Final = "max_tokens must be at least 1, got 0"
+"""vLLM also says this of the limit that it computes for a prompt of exactly the context's length."""
 UNANSWERED_MAX: Final = 3
 """A server is taken to hang once more requests in a row have ended without an answer. OpenAI's client tries thrice."""
 
@@ -530,6 +533,8 @@ class ServerRequests:
     def _refuse(self, exchange: Exchange, error: ServerError, retry_after: str, *, is_count: bool) -> None:
         """Answer with a server's error, or raise ``NotTaken`` if another server is to be asked."""
         attempt, status = exchange.attempt, error.status
+        if error.message.startswith(NO_ROOM) and 0 not in map(exchange.content.get, TOKEN_LIMITS):
+            error = ServerError(status, "it fills the whole context, so no answer fits", PromptTooLong.code)
         if error.code == PromptTooLong.code:
             if is_count and (tokens := self._count_long_prompt(exchange, error)):
                 with exchange.writing:
