@@ -113,13 +113,13 @@ def limit_beyond_context(client, model):
         assert (answer.text, answer.ending) == (GREETING, "stop")
 
 
-def length_that_fills_context():
-    return CONTEXT + 1 - count_prompt(asking("x"), thinks=False)
+def length_that_fills_context(client):
+    return CONTEXT + 1 - count_prompt(asking("x"), thinks=isinstance(client, ChatClient))
 
 
 @feature("`context_length_exceeded` for a long prompt")
 def long_prompt(client, model):
-    for length in (CONTEXT, length_that_fills_context()):
+    for length in (CONTEXT, length_that_fills_context(client)):
         with pytest.raises((openai.BadRequestError, anthropic.BadRequestError), match="prompt is too long") as refused:
             client.ask(model, asking("x" * length))
         if isinstance(client, ChatClient):
@@ -128,7 +128,7 @@ def long_prompt(client, model):
 
 @feature("counting tokens, also beyond the context", clients=MESSAGES)
 def count_tokens(client, model):
-    for length in (1, CONTEXT - 30, length_that_fills_context(), 3 * CONTEXT):
+    for length in (1, CONTEXT - 30, length_that_fills_context(client), 3 * CONTEXT):
         question = asking("x" * length)
         assert client.count_tokens(model, question) == count_prompt(question, thinks=False)
         counted = client.openai.responses.input_tokens.count(model=model, input="x" * length)
