@@ -170,10 +170,10 @@ def _list_ready_if_served(
     """Return the sites that serve the version; none if there is something to wait for or to report."""
     places = survey.places.get((version.name, version.version), [])
     state = judge_readiness(places, expected, deployment, version)
-    ready = [place.name for place in state.places]
+    ready = [place.name for place in state.places if place.state == "ready"]
     drained = {member.name for member in survey.members if member.status == "draining"}
-    is_served = state.is_settled and all(place.state == "ready" for place in places) and not drained.issuperset(ready)
-    return ready if is_served else []
+    has_trouble = any(place.state in ("failing", "refused", "unloaded") for place in state.places)
+    return ready if state.is_settled and not (has_trouble or drained.issuperset(ready)) else []
 
 
 def _wait_for_rollout(caller: Caller, deployment: Deployment, limit: WaitLimit) -> None:

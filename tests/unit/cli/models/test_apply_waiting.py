@@ -33,9 +33,10 @@ def wait(row, replicas=0, **terms):
 
 
 def site_with(deployments, state="ready", rollouts=()):
-    """A client of the site "shop", where each of the deployments has this state."""
+    """A client of the site "shop", where each of the deployments has this state. Another site is off."""
     versions = [ModelVersion(body.model, body.version, bytes(32), 1, "onnx", ()) for body in deployments]
-    listed = {"digest": bytes(32).hex(), "sites": [{"name": "shop", "state": state, "reason": "it is damaged"}]}
+    places = [{"name": "shop", "state": state, "reason": "it is damaged"}, {"name": "off", "state": "waiting"}]
+    listed = {"digest": bytes(32).hex(), "sites": places}
     answers = {
         "documents": [{"body": b64encode(BODIES.pack(body)).decode()} for body in (*deployments, *versions)],
         "members": [{"name": "shop", "site": "ab", "status": "alive"}],
